@@ -98,7 +98,11 @@ fn bitcount_counts_ranges() {
         BITCOUNT k 6 100            => 0
         BITCOUNT none               => 0
         BITCOUNT none 0 -1          => 0
-        BITCOUNT k 0                => -ERR syntax error
+        BITCOUNT k 1                => 22
+        BITCOUNT k -2               => 7
+        BITCOUNT k 6                => 0
+        BITCOUNT none 0             => 0
+        BITCOUNT k BIT              => -ERR value is not an integer or out of range
         BITCOUNT k 0 1 hello        => -ERR syntax error
         BITCOUNT k 0 1 BIT x        => -ERR syntax error
         BITCOUNT k x 1              => -ERR value is not an integer or out of range

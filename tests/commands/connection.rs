@@ -171,6 +171,8 @@ fn client_list_filters_clients() {
         assert_eq!(picked.lines().count(), 1);
         assert!(client.line("CLIENT LIST TYPE normal").text().lines().count() >= 2);
         assert_eq!(client.line("CLIENT LIST TYPE pubsub").text(), "");
+        assert_eq!(client.line("CLIENT LIST TYPE primary").text(), "");
+        client.check("CLIENT KILL TYPE PRIMARY", "0");
         client.check("CLIENT LIST TYPE junk", "-ERR Unknown client type 'junk'");
         client.check("CLIENT LIST ID x", "-ERR Invalid client ID");
         client.check("CLIENT LIST JUNK", "-ERR syntax error");

@@ -344,12 +344,12 @@ fn field_expiration_rejects_invalid_arguments() {
         HPEXPIREAT h 70368744177664 FIELDS 1 a          => -ERR invalid expire time in 'hpexpireat' command
         HPEXPIREAT h 70368744177663 FIELDS 1 a          => [1]
         HEXPIREAT h 9223372036854775807 FIELDS 1 a      => -ERR invalid expire time in 'hexpireat' command
-        HEXPIRE h 1 XY FIELDS 1 a                       => -ERR Mandatory argument FIELDS is missing or not at the right position
-        HEXPIRE h 1 NX XX FIELDS 1 a                    => -ERR Mandatory argument FIELDS is missing or not at the right position
+        HEXPIRE h 1 XY FIELDS 1 a                       => -ERR unknown argument: XY
+        HEXPIRE h 1 NX XX FIELDS 1 a                    => -ERR Multiple condition flags specified
         HEXPIRE h 1 FIELDS 0 a                          => -ERR Parameter `numFields` should be greater than 0
         HEXPIRE h 1 FIELDS x a                          => -ERR Parameter `numFields` should be greater than 0
-        HEXPIRE h 1 FIELDS 2 a                          => -ERR The `numfields` parameter must match the number of arguments
-        HEXPIRE h 1 NX FIELDS 1                         => -ERR The `numfields` parameter must match the number of arguments
+        HEXPIRE h 1 FIELDS 2 a                          => -ERR wrong number of arguments
+        HEXPIRE h 1 NX FIELDS 1                         => -ERR wrong number of arguments
         HEXPIRE h 1 FIELDS 1                            => -ERR wrong number of arguments for 'hexpire' command
         HTTL h FIELDS 1                                 => -ERR wrong number of arguments for 'httl' command
         HTTL h FELDS 1 a                                => -ERR Mandatory argument FIELDS is missing or not at the right position
@@ -402,25 +402,71 @@ fn hsetex_and_hgetex() {
 }
 
 #[test]
+fn options_may_follow_the_fields() {
+    check(
+        r#"
+        HSETEX h FIELDS 2 a 1 EX 2 EX 60                => 1
+        HTTL h FIELDS 2 a EX                            => [60, 60]
+        HSETEX h KEEPTTL FIELDS 1 a 3 FNX               => 0
+        HSETEX h FXX FIELDS 1 a FIELDS KEEPTTL          => 1
+        HGETEX h FIELDS 1 a EX 70                       => ["FIELDS"]
+        HGETEX h FIELDS 1 EX PERSIST                    => ["2"]
+        HTTL h FIELDS 2 a EX                            => [70, -1]
+        HEXPIRE h 80 FIELDS 3 a EX XX XX                => [1, 0, -2]
+        HPEXPIRE h 90000 FIELDS 2 a EX NX               => [0, 1]
+        HEXPIREAT h 9000000000 FIELDS 1 a LT            => [0]
+        HPEXPIREAT h 9000000000000 FIELDS 1 a GT        => [1]
+        HEXPIRE h 1 NX FIELDS 1 a XX                    => -ERR Multiple condition flags specified
+        HEXPIRE h 1 FIELDS 1 a EX                       => -ERR unknown argument: EX
+        HEXPIRE h 1 FIELDS 1 a FIELDS 1 EX              => -ERR FIELDS keyword specified multiple times
+        HGETEX h EX 1 FIELDS 1 a PERSIST                => -ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified
+        HGETEX h FIELDS 1 a EX                          => -ERR missing expire time
+        HSETEX h FNX FIELDS 1 a 1 FXX                   => -ERR Only one of FXX or FNX arguments can be specified
+        HTTL h FIELDS 1 EX                              => [90]
+        "#,
+    );
+}
+
+#[test]
+fn hsetex_takes_a_condition_on_the_key() {
+    check(
+        r#"
+        HSETEX h XX FIELDS 1 a 1                        => 0
+        HSETEX h NX FXX FIELDS 1 a 1                    => 0
+        EXISTS h                                        => 0
+        HSETEX h NX PX 100 FIELDS 1 a 1                 => 1
+        HSETEX h NX FIELDS 1 b 2                        => 0
+        HSETEX h XX FNX FIELDS 1 a 2                    => 0
+        HSETEX h FIELDS 1 b 2 XX FNX PX 100             => 1
+        HGETALL h                                       => {"a": "1", "b": "2"}
+        DEBUG ADVANCE-CLOCK 101                         => OK
+        HSETEX h XX FIELDS 1 a 3                        => 0
+        HSETEX h NX FIELDS 1 a 4                        => 1
+        HGETALL h                                       => {"a": "4"}
+        "#,
+    );
+}
+
+#[test]
 fn hsetex_and_hgetex_reject_invalid_arguments() {
     check(
         r#"
         HGETEX h FIELDS 1                               => -ERR wrong number of arguments for 'hgetex' command
-        HGETEX h XFIELDX 1 a                            => -ERR Mandatory argument FIELDS is missing or not at the right position
-        HGETEX h PXAT 1 1                               => -ERR Mandatory argument FIELDS is missing or not at the right position
-        HGETEX h PERSIST 1 FIELDS 1 a                   => -ERR Mandatory argument FIELDS is missing or not at the right position
-        HGETEX h FIELDS 2 a                             => -ERR The `numfields` parameter must match the number of arguments
-        HGETEX h FIELDS 0 a                             => -ERR Number of fields must be a positive integer
-        HGETEX h FIELDS 9223372036854775808 a           => -ERR Number of fields must be a positive integer
+        HGETEX h XFIELDX 1 a                            => -ERR unknown argument: XFIELDX
+        HGETEX h PXAT 1 1                               => -ERR unknown argument: 1
+        HGETEX h PERSIST 1 FIELDS 1 a                   => -ERR unknown argument: 1
+        HGETEX h FIELDS 2 a                             => -ERR wrong number of arguments
+        HGETEX h FIELDS 0 a                             => -ERR invalid number of fields
+        HGETEX h FIELDS 9223372036854775808 a           => -ERR invalid number of fields
         HGETEX h EX x FIELDS 1 a                        => -ERR value is not an integer or out of range
         HGETEX h EX -1 FIELDS 1 a                       => -ERR invalid expire time, must be >= 0
         HGETEX h EXAT 70368744178 FIELDS 1 a            => -ERR invalid expire time in 'hgetex' command
-        HSETEX h FIELDS 2 a b                           => -ERR wrong number of arguments for 'hsetex' command
-        HSETEX h FIELDS 2 a b c                         => -ERR wrong number of arguments for 'hsetex' command
-        HSETEX h FIELDS 1 a b c d                       => -ERR wrong number of arguments for 'hsetex' command
+        HSETEX h FIELDS 2 a b                           => -ERR wrong number of arguments
+        HSETEX h FIELDS 2 a b c                         => -ERR wrong number of arguments
+        HSETEX h FIELDS 1 a b c d                       => -ERR unknown argument: c
         HSETEX h FIELDS 0 a b                           => -ERR invalid number of fields
         HSETEX h FIELDS x a b                           => -ERR invalid number of fields
-        HSETEX h NX FIELDS 1 a b                        => -ERR unknown argument: NX
+        HSETEX h NX XX FIELDS 1 a b                     => -ERR syntax error
         HSETEX h FXX FNX FIELDS 1 a b                   => -ERR Only one of FXX or FNX arguments can be specified
         HSETEX h EX 1 PX 1 FIELDS 1 a b                 => -ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified
         HSETEX h KEEPTTL EX 1 FIELDS 1 a b              => -ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified
@@ -428,7 +474,7 @@ fn hsetex_and_hgetex_reject_invalid_arguments() {
         HSETEX h FNX FNX FNX EX                         => -ERR missing expire time
         HSETEX h EXAT -1 FIELDS 1 a b                   => -ERR invalid expire time, must be >= 0
         HSETEX h EXAT 70368744178 FIELDS 1 a b          => -ERR invalid expire time in 'hsetex' command
-        HSETEX h FNX FNX FNX FNX                        => -ERR wrong number of arguments for 'hsetex' command
+        HSETEX h FNX FNX FNX FNX                        => -ERR missing FIELDS argument
         EXISTS h                                        => 0
         "#,
     );

@@ -319,6 +319,7 @@ fn sscan_returns_all_members() {
         client.check("SSCAN i 0 COUNT x", "-ERR value is not an integer or out of range");
         client.check("SSCAN i 0 TYPE set", "-ERR syntax error");
         client.check("SSCAN i 0 NOVALUES", "-ERR NOVALUES option can only be used in HSCAN");
+        client.check("SSCAN i 0 NOSCORES", "-ERR NOSCORES option can only be used in ZSCAN");
         let all: BTreeSet<String> = (0..2000).map(|number| format!("m{number}")).collect();
         let mut request = vec!["SADD", "k"];
         request.extend(all.iter().map(String::as_str));

@@ -574,6 +574,8 @@ fn zscan_returns_all_members() {
         r#"
         ZADD z 1.5 a                => 1
         ZSCAN z 0                   => ["0", ["a", "1.5"]]
+        ZSCAN z 0 NOSCORES          => ["0", ["a"]]
+        ZSCAN z 0 noscores MATCH b* => ["0", []]
         ZSCAN z 0 MATCH b*          => ["0", []]
         ZSCAN none 0 COUNT x        => ["0", []]
         ZSCAN z x                   => -ERR invalid cursor

@@ -46,6 +46,7 @@ const CLIENT_TYPES: Arg = Arg::one_of(
     &[
         Arg::flag("normal", "NORMAL"),
         Arg::flag("master", "MASTER"),
+        Arg::flag("primary", "PRIMARY"),
         Arg::flag("replica", "REPLICA"),
         Arg::flag("pubsub", "PUBSUB"),
     ],
@@ -314,7 +315,7 @@ impl ClientType {
     fn parse(name: &[u8]) -> Result<Self, Error> {
         match name.to_ascii_lowercase().as_slice() {
             b"normal" => Ok(Self::Normal),
-            b"master" => Ok(Self::Master),
+            b"master" | b"primary" => Ok(Self::Master),
             b"replica" | b"slave" => Ok(Self::Replica),
             b"pubsub" => Ok(Self::PubSub),
             _ => Err(Error::err(format_args!("Unknown client type '{}'", String::from_utf8_lossy(name)))),

@@ -8,6 +8,7 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::Reply;
+use crate::store::value::ValueType;
 use crate::store::value::listpack::Element;
 
 /// Elements that a scan step visits without COUNT, as in Redis.
@@ -52,17 +53,17 @@ pub fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
 pub struct ScanOptions<'a> {
     /// Approximate number of elements to visit.
     pub count: usize,
-    /// Omit the values of hash fields.
+    /// Omit the values of hash fields, or the scores of members.
     pub no_values: bool,
     pattern: Option<&'a [u8]>,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Parses the options after the cursor. NOVALUES is valid only for a hash.
+    /// Parses the options after the cursor. NOVALUES is valid only for a hash, and NOSCORES for a sorted set.
     ///
     /// # Errors
     /// An unknown option, or a count below 1.
-    pub fn parse(words: Args<'a>, of_hash: bool) -> Result<Self, Error> {
+    pub fn parse(words: Args<'a>, scanned: ValueType) -> Result<Self, Error> {
         let mut options = Self { count: COUNT_DEFAULT, no_values: false, pattern: None };
         let mut words = Options::new(words);
         while let Some(name) = words.next_name() {
@@ -75,8 +76,10 @@ impl<'a> ScanOptions<'a> {
                     options.pattern =
                         Some(checked_pattern(words.value()?)?).filter(|&pattern| pattern != b"*")
                 }
-                b"novalues" if of_hash => options.no_values = true,
+                b"novalues" if scanned == ValueType::Hash => options.no_values = true,
                 b"novalues" => return Err(Error::Fixed("ERR NOVALUES option can only be used in HSCAN")),
+                b"noscores" if scanned == ValueType::SortedSet => options.no_values = true,
+                b"noscores" => return Err(Error::Fixed("ERR NOSCORES option can only be used in ZSCAN")),
                 _ => return Err(Error::Syntax),
             }
         }

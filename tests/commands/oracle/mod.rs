@@ -114,6 +114,12 @@ const DIFFERENCES: &[Difference] = &[
         reason: "Redis 8 embeds the key, too, so its limit for embstr depends on the key",
     },
     Difference {
+        command: "BITCOUNT",
+        ours: "",
+        theirs: "-ERR syntax error",
+        reason: "a range needs an end in Redis; here it may have a start only, as in Valkey",
+    },
+    Difference {
         command: "XREAD",
         ours: "-ERR Unbalanced 'xread'",
         theirs: "an ID, '+', or '$' must be specified",

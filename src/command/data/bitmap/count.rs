@@ -25,10 +25,7 @@ pub const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of bytes read.")
         .summary("Counts the set bits in a string, or in a range of it.")
         .history(&[("7.0.0", "Added the `BYTE` and `BIT` options.")])
-        .args(&[
-            Arg::key("key", 0),
-            Arg::block("range", &[Arg::integer("start"), Arg::integer("end"), UNIT]).optional(),
-        ])
+        .args(&[Arg::key("key", 0), RANGE])
         .reply(Shape::Integer)
         .finish(),
     Spec::new("bitpos", bitpos)
@@ -40,22 +37,16 @@ pub const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of bytes read.")
         .summary("Finds the first set or clear bit in a string, or in a range of it.")
         .history(&[("7.0.0", "Added the `BYTE` and `BIT` options.")])
-        .args(&[
-            Arg::key("key", 0),
-            Arg::integer("bit"),
-            Arg::block(
-                "range",
-                &[
-                    Arg::integer("start"),
-                    Arg::block("end-unit-block", &[Arg::integer("end"), UNIT]).optional(),
-                ],
-            )
-            .optional(),
-        ])
+        .args(&[Arg::key("key", 0), Arg::integer("bit"), RANGE])
         .reply(Shape::Integer)
         .finish(),
 ];
 
+const RANGE: Arg = Arg::block(
+    "range",
+    &[Arg::integer("start"), Arg::block("end-unit-block", &[Arg::integer("end"), UNIT]).optional()],
+)
+.optional();
 const UNIT: Arg =
     Arg::one_of("unit", &[Arg::flag("byte", "BYTE"), Arg::flag("bit", "BIT")]).optional().since("7.0.0");
 
@@ -109,6 +100,7 @@ impl BitRange {
 fn bitcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let range = match args.len() {
         2 => BitRange::WHOLE,
+        3 => BitRange { start: parse_i64(&args[2]).ok_or(Error::NotAnInteger)?, ..BitRange::WHOLE },
         4 | 5 => {
             let start = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
             let end = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;

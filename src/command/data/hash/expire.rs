@@ -15,9 +15,9 @@ use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::command::data::access::CreateMissing;
 use crate::command::data::expire::{ExpireCondition, ExpiryUnit, FIELD_CONDITION};
+use crate::command::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::command::data::hash::{
-    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, NOT_POSITIVE, notify_edit, parse_expires_at_ms, parse_fields,
-    require_hash,
+    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, notify_edit, parse_expires_at_ms, parse_fields, require_hash,
 };
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -113,9 +113,7 @@ fn set_fields_expiry(
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let expires_at_ms = parse_expires_at_ms(unit, &args[2], cx.now_ms, command)?;
-    let mut condition = ExpireCondition::default();
-    let at = if condition.set(&args[3]) { 4 } else { 3 };
-    let fields = parse_fields(args, at, "ERR Parameter `numFields` should be greater than 0")?;
+    let (condition, fields) = parse_condition_and_fields(args.from_index(3))?;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
         let each = |field| set_field_expiry(hash, field, condition, expires_at_ms, now_ms);
         let results: FieldResults = fields.iter().map(each).collect();
@@ -135,6 +133,22 @@ fn set_fields_expiry(
     }
     write_results(cx, &results);
     Ok(())
+}
+
+fn parse_condition_and_fields(words: Args<'_>) -> Result<(ExpireCondition, Args<'_>), Error> {
+    let invalid_count = "ERR Parameter `numFields` should be greater than 0";
+    let mut options = FieldOptions::new(words, FieldList { words_per_field: 1, invalid_count });
+    let mut condition = ExpireCondition::default();
+    while let Some(name) = options.next_name()? {
+        if !condition.set(name) {
+            return Err(unknown_option(name));
+        }
+    }
+    let fields = options.fields()?;
+    if condition.has_several() {
+        return Err(Error::Fixed("ERR Multiple condition flags specified"));
+    }
+    Ok((condition, fields))
 }
 
 /// Sets the expiration time of a field if the condition holds. A time in the past deletes the field.
@@ -163,7 +177,7 @@ fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
-    let fields = parse_fields(args, 2, NOT_POSITIVE)?;
+    let fields = parse_fields(args)?;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
         let each = |field| match hash.as_ref().expires_at_ms(field, now_ms) {
             None => NO_FIELD,

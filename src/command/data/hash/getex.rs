@@ -1,6 +1,5 @@
 //! HGETEX and HSETEX: read or set hash fields together with their expiration.
 
-use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
@@ -9,9 +8,9 @@ use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::command::data::elements::write_element;
 use crate::command::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
+use crate::command::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::command::data::hash::{
-    FIELDS, NOT_POSITIVE, edit_replying, notify_edit, parse_expires_at_ms, parse_fields, require_hash,
-    write_nulls,
+    FIELDS, edit_replying, notify_edit, parse_expires_at_ms, require_hash, write_nulls,
 };
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
@@ -31,11 +30,7 @@ pub const COMMANDS: &[Spec] = &[
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")
         .summary("Returns the values of hash fields, and optionally sets or removes their expiration.")
-        .args(&[
-            Arg::key("key", 0),
-            Arg::one_of("expiration", GETEX_EXPIRATION).optional(),
-            FIELDS,
-        ])
+        .args(&[Arg::key("key", 0), Arg::one_of("expiration", GETEX_EXPIRATION).optional(), FIELDS])
         .reply(Shape::Array(&Shape::BulkOrNull))
         .finish(),
     Spec::new("hsetex", hsetex)
@@ -46,10 +41,11 @@ pub const COMMANDS: &[Spec] = &[
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")
         .summary(
-            "Sets hash fields, with an optional condition and expiration. Returns 1 if they were set, else 0.",
+            "Sets hash fields, with optional conditions and expiration. Returns 1 if they were set, else 0.",
         )
         .args(&[
             Arg::key("key", 0),
+            Arg::one_of("key-condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")]).optional(),
             Arg::one_of("condition", &[Arg::flag("fnx", "FNX"), Arg::flag("fxx", "FXX")]).optional(),
             Arg::one_of(
                 "expiration",
@@ -75,6 +71,8 @@ pub const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
+const INVALID_COUNT: &str = "ERR invalid number of fields";
+
 /// How HGETEX changes the expiration of fields.
 #[derive(Clone, Copy, Debug)]
 enum ExpiryChange {
@@ -83,18 +81,36 @@ enum ExpiryChange {
     ExpireAt(u64),
 }
 
+/// Parses the arguments of HGETEX after the key.
+fn parse_change_and_fields(words: Args<'_>, now_ms: u64) -> Result<(ExpiryChange, Args<'_>), Error> {
+    let mut options =
+        FieldOptions::new(words, FieldList { words_per_field: 1, invalid_count: INVALID_COUNT });
+    let mut change = ExpiryChange::Keep;
+    while let Some(name) = options.next_name()? {
+        let unit = ExpiryUnit::of_option(name);
+        if unit.is_none() && !name.eq_ignore_ascii_case(b"persist") {
+            return Err(unknown_option(name));
+        }
+        if !matches!(change, ExpiryChange::Keep) {
+            return Err(Error::Fixed(
+                "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
+            ));
+        }
+        change = match unit {
+            Some(unit) => {
+                ExpiryChange::ExpireAt(parse_expires_at_ms(unit, options.expire_time()?, now_ms, "hgetex")?)
+            }
+            None => ExpiryChange::Persist,
+        };
+    }
+    Ok((change, options.fields()?))
+}
+
 fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
-    let (change, at) = if let Some(unit) = ExpiryUnit::of_option(&args[2]) {
-        (ExpiryChange::ExpireAt(parse_expires_at_ms(unit, &args[3], cx.now_ms, "hgetex")?), 4)
-    } else if args[2].eq_ignore_ascii_case(b"persist") {
-        (ExpiryChange::Persist, 3)
-    } else {
-        (ExpiryChange::Keep, 2)
-    };
-    let fields = parse_fields(args, at, NOT_POSITIVE)?;
+    let (change, fields) = parse_change_and_fields(args.from_index(2), cx.now_ms)?;
     let edited = edit_replying(cx, &key, |hash, reply| {
         let mut updated = 0u64;
         let mut deleted = 0u64;
@@ -140,35 +156,29 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HsetexCondition {
-    Always,
-    /// FNX: none of the fields exists.
-    AllAbsent,
-    /// FXX: all of the fields exist.
-    AllPresent,
-}
-
 /// The parsed arguments of HSETEX.
 struct HsetexRequest<'a> {
-    condition: HsetexCondition,
+    /// XX or NX: whether the key must exist or must not.
+    key_exists: Option<bool>,
+    /// FXX or FNX: whether all of the fields must exist or none.
+    fields_exist: Option<bool>,
     expiry: Option<FieldExpiryUpdate>,
     /// Alternating fields and values.
     pairs: Args<'a>,
 }
 
 impl<'a> HsetexRequest<'a> {
-    fn parse(args: Args<'a>, now_ms: u64) -> Result<Self, Error> {
-        let mut request = Self { condition: HsetexCondition::Always, expiry: None, pairs: args };
+    /// Parses the arguments after the key.
+    fn parse(words: Args<'a>, now_ms: u64) -> Result<Self, Error> {
+        let mut options =
+            FieldOptions::new(words, FieldList { words_per_field: 2, invalid_count: INVALID_COUNT });
+        let mut key_exists = None;
+        let mut fields_exist = None;
+        let mut expiry = None;
         // The expiration option that was given. Only the same one may follow.
         let mut previous: Option<&[u8]> = None;
-        let mut at = 2;
-        while let Some(word) = args.get(at) {
+        while let Some(word) = options.next_name()? {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            if is(b"fields") {
-                request.pairs = parse_pairs(args, at)?;
-                return Ok(request);
-            }
             let unit = ExpiryUnit::of_option(word);
             if unit.is_some() || is(b"keepttl") {
                 if previous.is_some_and(|before| !is(before)) {
@@ -176,42 +186,42 @@ impl<'a> HsetexRequest<'a> {
                     return Err(Error::Fixed(text));
                 }
                 previous = Some(word);
-                request.expiry = Some(FieldExpiryUpdate::Keep);
-                if let Some(unit) = unit {
-                    at += 1;
-                    let number = args.get(at).ok_or(Error::Fixed("ERR missing expire time"))?;
-                    request.expiry =
-                        Some(FieldExpiryUpdate::At(parse_expires_at_ms(unit, number, now_ms, "hsetex")?));
-                }
+                expiry = Some(match unit {
+                    Some(unit) => FieldExpiryUpdate::At(parse_expires_at_ms(
+                        unit,
+                        options.expire_time()?,
+                        now_ms,
+                        "hsetex",
+                    )?),
+                    None => FieldExpiryUpdate::Keep,
+                });
             } else if is(b"fnx") || is(b"fxx") {
-                let condition =
-                    if is(b"fnx") { HsetexCondition::AllAbsent } else { HsetexCondition::AllPresent };
-                if ![HsetexCondition::Always, condition].contains(&request.condition) {
-                    let text = "ERR Only one of FXX or FNX arguments can be specified";
-                    return Err(Error::Fixed(text));
+                if *fields_exist.get_or_insert(is(b"fxx")) != is(b"fxx") {
+                    return Err(Error::Fixed("ERR Only one of FXX or FNX arguments can be specified"));
                 }
-                request.condition = condition;
+            } else if is(b"nx") || is(b"xx") {
+                if *key_exists.get_or_insert(is(b"xx")) != is(b"xx") {
+                    return Err(Error::Syntax);
+                }
             } else {
-                return Err(Error::err(format_args!("unknown argument: {}", String::from_utf8_lossy(word))));
+                return Err(unknown_option(word));
             }
-            at += 1;
         }
-        Err(Error::wrong_arity("hsetex"))
+        Ok(Self { key_exists, fields_exist, expiry, pairs: options.fields()? })
     }
 
     fn fields(&self) -> impl Iterator<Item = &'a [u8]> {
         self.pairs.iter().step_by(2)
     }
 
-    /// Sets the fields if the condition holds, and returns whether it did.
+    /// Sets the fields if the conditions hold, and returns whether it did.
     fn apply(&self, hash: &mut Hash, thresholds: &Thresholds, now_ms: u64) -> EditOutcome<bool> {
         let exists = |field: &[u8]| hash.as_ref().get(field, now_ms).is_some();
-        let holds = match self.condition {
-            HsetexCondition::Always => true,
-            HsetexCondition::AllAbsent => !self.fields().any(exists),
-            HsetexCondition::AllPresent => self.fields().all(exists),
-        };
-        if !holds {
+        // A missing key arrives as an empty hash.
+        let key_holds = self.key_exists.is_none_or(|wanted| hash.as_ref().is_empty(now_ms) != wanted);
+        let fields_hold =
+            self.fields_exist.is_none_or(|wanted| self.fields().all(|field| exists(field) == wanted));
+        if !key_holds || !fields_hold {
             return EditOutcome::unchanged(false);
         }
         let mut words = self.pairs.iter();
@@ -231,25 +241,10 @@ impl<'a> HsetexRequest<'a> {
     }
 }
 
-/// Returns the fields and values after `FIELDS numfields` at index `at`.
-fn parse_pairs(args: Args<'_>, at: usize) -> Result<Args<'_>, Error> {
-    if at + 3 >= args.len() {
-        return Err(Error::wrong_arity("hsetex"));
-    }
-    let number = parse_i64(&args[at + 1]).and_then(|number| u32::try_from(number).ok());
-    let number = number.filter(|number| (1..=i32::MAX as u32).contains(number));
-    let number = number.ok_or(Error::Fixed("ERR invalid number of fields"))?;
-    let pairs = args.from_index(at + 2);
-    if pairs.len() != number as usize * 2 {
-        return Err(Error::wrong_arity("hsetex"));
-    }
-    Ok(pairs)
-}
-
 fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
-    let request = HsetexRequest::parse(args, cx.now_ms)?;
+    let request = HsetexRequest::parse(args.from_index(2), cx.now_ms)?;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         request.apply(hash, thresholds, now_ms)
     })?;

@@ -5,6 +5,7 @@
 //! - [`incr`]: HINCRBY, HINCRBYFLOAT
 //! - [`random`]: HRANDFIELD, HSCAN
 //! - [`expire`], [`ttl`], [`getex`]: expiration of fields
+//! - `options`: options before and after the list of fields
 //!
 //! Values are written from the hash straight into the reply. Expired fields are invisible to all commands. A hash
 //! that loses its last field is deleted, and the event `del` follows that of the command.
@@ -27,6 +28,7 @@ use crate::store::value::hash::Hash;
 pub mod expire;
 pub mod getex;
 pub mod incr;
+mod options;
 pub mod random;
 pub mod read;
 pub mod ttl;
@@ -50,21 +52,18 @@ const EXPIRES_AT_MAX_MS: i64 = (1 << 46) - 1;
 const FIELDS: Arg =
     Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).token("FIELDS");
 
-/// Redis's error for a number of fields below 1, except in the HEXPIRE family.
-const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
-
-/// Returns the fields of `FIELDS numfields field [field …]`, which starts at index `at` and ends the request.
+/// Returns the fields of `FIELDS numfields field [field …]`, which follows the key and ends the request.
 ///
 /// # Errors
-/// FIELDS is missing, or `numfields` is below 1 (`not_positive`) or differs from the number of fields.
-fn parse_fields<'a>(args: Args<'a>, at: usize, not_positive: &'static str) -> Result<Args<'a>, Error> {
-    if !args.get(at).is_some_and(|word| word.eq_ignore_ascii_case(b"fields")) {
+/// FIELDS is missing, or `numfields` is below 1 or differs from the number of fields.
+fn parse_fields(args: Args<'_>) -> Result<Args<'_>, Error> {
+    if !args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"fields")) {
         let text = "ERR Mandatory argument FIELDS is missing or not at the right position";
         return Err(Error::Fixed(text));
     }
-    let number = args.get(at + 1).and_then(parse_i64).filter(|&number| number > 0);
-    let number = number.ok_or(Error::Fixed(not_positive))?;
-    let fields = args.from_index(at + 2);
+    let number = args.get(3).and_then(parse_i64).filter(|&number| number > 0);
+    let number = number.ok_or(Error::Fixed("ERR Number of fields must be a positive integer"))?;
+    let fields = args.from_index(4);
     if usize::try_from(number) != Ok(fields.len()) {
         return Err(Error::Fixed("ERR The `numfields` parameter must match the number of arguments"));
     }

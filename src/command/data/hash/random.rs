@@ -12,6 +12,7 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::{Proto, Reply};
 use crate::resp::shape::Shape;
+use crate::store::value::ValueType;
 use crate::store::value::hash::Hash;
 use crate::store::value::listpack::Element;
 
@@ -123,7 +124,7 @@ fn hscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         write_scan(cx.reply, |_| (0, 0));
         return Ok(());
     };
-    let options = ScanOptions::parse(args.from_index(3), true)?;
+    let options = ScanOptions::parse(args.from_index(3), ValueType::Hash)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;
         let next = hash.scan(cursor, options.count, now_ms, |field, value| {

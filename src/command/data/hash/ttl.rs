@@ -5,7 +5,7 @@
 use crate::command::core::context::Cx;
 use crate::command::core::spec::flags::{FAST, READONLY};
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::hash::{KEY_AND_FIELDS, NOT_POSITIVE, READ_KEY, parse_fields};
+use crate::command::data::hash::{KEY_AND_FIELDS, READ_KEY, parse_fields};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -69,7 +69,7 @@ fn reply_expiry(cx: &mut Cx<'_>, args: Args<'_>, convert: impl Fn(u64, u64) -> u
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let hash = cx.data.get_value::<Hash>(&key)?;
-    let fields = parse_fields(args, 2, NOT_POSITIVE)?;
+    let fields = parse_fields(args)?;
     cx.reply.array(fields.len());
     for field in fields.iter() {
         cx.reply.integer(match hash.and_then(|hash| hash.expires_at_ms(field, now_ms)) {

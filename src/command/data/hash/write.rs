@@ -8,8 +8,7 @@ use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::command::data::elements::write_element;
 use crate::command::data::hash::{
-    CHANGED_KEY, KEY_AND_FIELDS, NOT_POSITIVE, edit_replying, notify_edit, parse_fields, require_hash,
-    write_nulls,
+    CHANGED_KEY, KEY_AND_FIELDS, edit_replying, notify_edit, parse_fields, require_hash, write_nulls,
 };
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
@@ -168,7 +167,7 @@ fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
-    let fields = parse_fields(args, 2, NOT_POSITIVE)?;
+    let fields = parse_fields(args)?;
     let edited = edit_replying(cx, &key, |hash, reply| {
         let mut removed_total = 0u64;
         reply.array(fields.len());

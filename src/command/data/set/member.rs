@@ -12,6 +12,7 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 use crate::store::collections::{EditOutcome, KeyOutcome};
+use crate::store::value::ValueType;
 use crate::store::value::set::Set;
 
 /// Rows of the command table.
@@ -236,7 +237,7 @@ fn sscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         write_scan(cx.reply, |_| (0, 0));
         return Ok(());
     };
-    let options = ScanOptions::parse(args.from_index(3), false)?;
+    let options = ScanOptions::parse(args.from_index(3), ValueType::Set)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;
         let next = set.scan(cursor, options.count, |member| {

@@ -17,6 +17,7 @@ use crate::command::data::zset::{write_header, write_member, write_members};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
+use crate::store::value::ValueType;
 use crate::store::value::zset::SortedSet;
 
 /// Rows of the command table.
@@ -55,6 +56,7 @@ pub const COMMANDS: &[Spec] = &[
             Arg::integer("cursor"),
             Arg::pattern("pattern").token("MATCH").optional(),
             Arg::integer("count").token("COUNT").optional(),
+            Arg::flag("noscores", "NOSCORES").optional(),
         ])
         .reply(Shape::Tuple(&[Shape::Bulk, Shape::Array(&Shape::Bulk)]))
         .finish(),
@@ -136,14 +138,18 @@ fn zscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         write_scan(cx.reply, |_| (0, 0));
         return Ok(());
     };
-    let options = ScanOptions::parse(args.from_index(3), false)?;
+    let options = ScanOptions::parse(args.from_index(3), ValueType::SortedSet)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;
         let next = set.scan(cursor, options.count, |member, score| {
-            if options.matches(member) {
-                write_element(reply, member);
+            if !options.matches(member) {
+                return;
+            }
+            write_element(reply, member);
+            written += 1;
+            if !options.no_values {
                 reply.bulk(DoubleText::new().format(score));
-                written += 2;
+                written += 1;
             }
         });
         (next, written)
