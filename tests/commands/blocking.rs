@@ -177,3 +177,19 @@ fn monitors_see_a_blocking_command_once() {
     let places: Vec<bool> = shown.iter().map(|line| line.contains("BLPOP")).collect();
     assert_eq!(places, [true, false, false], "{shown:?}");
 }
+
+#[test]
+fn a_blocked_command_that_loses_its_permission_counts_as_rejected() {
+    let server = Server::start(&[]);
+    let mut admin = server.connect();
+    let mut blocked = server.connect();
+    admin.check("ACL SETUSER ann on nopass ~* +@all", "OK");
+    blocked.check("AUTH ann any", "OK");
+    blocked.send_line("BLPOP list 0");
+    wait_until("the client is blocked", || admin.line("INFO clients").text().contains("blocked_clients:1"));
+    admin.check_all("ACL SETUSER ann resetkeys => OK\nRPUSH list a => 1");
+    assert!(blocked.reply().to_string().starts_with("-NOPERM"));
+    let stats = admin.line("INFO commandstats").text();
+    let line = stats.lines().find(|line| line.starts_with("cmdstat_blpop:"));
+    assert!(line.is_some_and(|line| line.contains("rejected_calls=1,")), "{stats}");
+}

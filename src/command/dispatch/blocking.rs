@@ -93,6 +93,9 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
     if let Err(error) =
         acl::check::check(&worker.hub, &worker.state, session, AclRequest::top_level(command, args.as_args()))
     {
+        if let Some(row) = worker.state.stats.command(command.id) {
+            row.reject();
+        }
         reply.error(&error);
         return CommandOutcome::Done;
     }
