@@ -43,6 +43,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .runs_while_joining()
         .group(CommandGroup::Server)
         .since("2.0.0")
+        .follows_database()
         .complexity("O(N) where N is the number of parameters times the number of patterns.")
         .summary("Returns the parameters whose names match one of the patterns.")
         .history(&[("7.0.0", "Added support for several patterns.")])

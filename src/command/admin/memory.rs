@@ -81,6 +81,7 @@ const fn row(
         .tips(tips)
         .group(CommandGroup::Server)
         .since("4.0.0")
+        .follows_database()
         .complexity("O(1).")
         .summary(summary)
         .reply(shape)

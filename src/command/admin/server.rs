@@ -63,6 +63,7 @@ pub const COMMANDS: &[Spec] = &[
                 .tips(&["nondeterministic_output_order"])
                 .group(CommandGroup::Server)
                 .since("4.0.0")
+                .gateway(GatewayRule::AnyNode)
                 .complexity("O(1).")
                 .summary("Lists the loaded modules: always none.")
                 .reply(Shape::Array(&Shape::Any))

@@ -241,16 +241,16 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
-    /// Returns whether this connection sees a cluster. Clients of the gateway see a single server.
+    /// Returns whether this connection sees a cluster. Clients of the gateway see a single server, also when
+    /// another node runs their transaction or script.
     pub fn shows_cluster(&self) -> bool {
-        self.hub.cluster.is_enabled() && !self.session.via_gateway()
+        self.hub.cluster.is_enabled() && !self.session.serves_gateway()
     }
 
     /// Returns whether the client uses the cluster protocol, and so sees database 0 only.
     pub fn is_cluster_client(&self) -> bool {
         let session = &self.session;
-        let knows_databases =
-            session.link().is_some() || session.is_internal() || session.client.has(flag::KNOWS_DATABASES);
+        let knows_databases = session.is_internal() || session.client.has(flag::KNOWS_DATABASES);
         self.shows_cluster() && !knows_databases
     }
 }

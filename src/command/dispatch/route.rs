@@ -271,9 +271,9 @@ pub(in crate::command) fn data_scope(
 }
 
 /// Returns the slot of the session's database, if the command or its transaction uses that database. In a transaction,
-/// shard channels count as its keys.
+/// shard channels count as its keys, and commands such as INFO concern its node.
 fn database_slot(session: &Session, spec: &Spec) -> Option<Slot> {
-    let needs_slot = |spec: &Spec| spec.uses_database() || spec.has_routing_args();
+    let needs_slot = |spec: &Spec| spec.uses_database() || spec.has_routing_args() || spec.follows_database;
     let is_used = match &session.transaction {
         Some(transaction) if spec.multi == MultiRule::Exec => {
             transaction.queue.iter().any(|(command, _)| needs_slot(command.spec))

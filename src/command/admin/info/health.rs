@@ -19,7 +19,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         let (host, port) = member.client_address.endpoint_for(cx.session.network);
         format!("{host}:{port}")
     };
-    if cx.session.via_gateway() {
+    if cx.session.serves_gateway() {
         // Tools continue there. It is empty before the node has joined.
         text.field("health_client_address", view.table.member(view.node_id).map(address).unwrap_or_default());
     }

@@ -22,7 +22,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let uptime_seconds = context.cx.now_ms.saturating_sub(hub.process.started_ms) / 1000;
     let clustered = context.cx.shows_cluster();
-    let by_gateway = context.cx.session.via_gateway();
+    let by_gateway = context.cx.session.serves_gateway();
     let config = context.cx.worker.config();
     text.field("redis_version", config.redis_version);
     text.field("larder_version", LARDER_VERSION);

@@ -36,6 +36,7 @@ pub const COMMANDS: &[Spec] = &[
         .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Server)
         .since("2.8.12")
+        .follows_database()
         .complexity("O(1).")
         .summary("Returns the replication role: a master with its replicas, or a replica after REPLICAOF.")
         .reply(Shape::Array(&Shape::Any))
@@ -105,7 +106,7 @@ pub struct ReplicaLine {
 
 /// The replicas of this server, and the bytes of changes that were sent to a Redis among them.
 pub fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
-    if cx.session.via_gateway() {
+    if cx.session.serves_gateway() {
         // Its clients would read from the replicas, which have only some of the keys.
         return (Vec::new(), 0);
     }

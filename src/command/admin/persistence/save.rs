@@ -38,6 +38,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .group(CommandGroup::Server)
         .since("1.0.0")
+        .follows_database()
         .complexity("O(1).")
         .summary("Returns the Unix time of the last successful snapshot, or of the server's start.")
         .reply(Shape::Integer)

@@ -163,7 +163,7 @@ fn may_split_transaction(worker: &mut WorkerLocal, session: &Session) -> bool {
 }
 
 /// Admits a command that MULTI queues. EXEC may run it on another node, over a shared link, so commands about
-/// the connection or a single node are rejected.
+/// the connection are rejected. So are those about a single node in database 0, which has no node of its own.
 fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
     let spec = command.spec;
     if let GatewayRule::TwoSlots(rule) = spec.gateway
@@ -171,7 +171,7 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
     {
         return Err(Error::KeyToOtherNode.into());
     }
-    if db != 0 && spec.whole_database {
+    if db != 0 && (spec.whole_database || spec.follows_database) {
         return Ok(None);
     }
     if !spec.changes_subscriptions() && (spec.has_routing_args() || spec.gateway == GatewayRule::AnyNode) {
@@ -181,8 +181,10 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
         return Err(needs_one_node(command, "transaction").into());
     }
     let name = command.full_name.to_ascii_uppercase();
+    let way_out = if spec.follows_database { ", or use a database from 1 to 15" } else { "" };
     Err(Error::err(format_args!(
-        "{name} is not allowed in a transaction through the gateway: EXEC may run on another node"
+        "{name} is not allowed in a transaction through the gateway: EXEC may run on another node. Send it outside \
+         the transaction{way_out}"
     ))
     .into())
 }

@@ -73,6 +73,7 @@ impl SpecBuilder {
                 all_shards: false,
                 shares_locks: false,
                 whole_database: false,
+                follows_database: false,
                 keeps_caching: false,
             },
             group: None,
@@ -284,6 +285,12 @@ impl SpecBuilder {
     /// database from 1 to 15.
     pub const fn whole_database(mut self) -> Self {
         self.spec.whole_database = true;
+        self
+    }
+
+    /// Says that the command concerns one node, and may run at that of a transaction's database.
+    pub const fn follows_database(mut self) -> Self {
+        self.spec.follows_database = true;
         self
     }
 

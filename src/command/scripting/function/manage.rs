@@ -64,6 +64,7 @@ const SUBCOMMANDS: &[Spec] = &[
     row("list", list::list, -2, 0)
         .tips(&["nondeterministic_output_order"])
         .gateway(GatewayRule::ThisNode)
+        .follows_database()
         .complexity("O(N) where N is the number of functions.")
         .summary("Returns information about all libraries.")
         .args(&[

@@ -6,6 +6,7 @@ mod moves;
 use super::{CROSSSLOT, Cluster, connect, key_of, list, scan_sees_all, start};
 use crate::support::client::Client;
 use crate::support::server::wait_until;
+use std::collections::HashSet;
 
 /// Three databases, which get three different nodes. So one of them is on the node of each gateway.
 const DATABASES: [usize; 3] = [1, 2, 15];
@@ -85,6 +86,70 @@ fn a_database_does_all_that_needs_one_node() {
             "PURGE PREFIX m:1 => 11\nPURGE PREFIX a => 0\nDBSIZE => 39\nFLUSHDB => OK\nDBSIZE => 0",
         );
         client.check_all("RESET => RESET\nGET a => \"zero\"");
+    }
+}
+
+/// The worker of the job queue arq starts with INFO and DBSIZE in a transaction.
+#[test]
+fn a_transaction_gets_reports_on_the_node_of_its_database() {
+    let cluster = start(&[]);
+    let mut run_ids = HashSet::new();
+    for (database, resp3) in DATABASES.into_iter().flat_map(|database| [(database, false), (database, true)])
+    {
+        let client = connect_to(&cluster, 0, database);
+        let mut client = if resp3 { client.hello3() } else { client };
+        client.check_all("SET a 1 => OK\nMULTI => OK\nINFO => QUEUED");
+        let info = client.line("EXEC").items()[0].text();
+        let keys = format!("db{database}:keys=1,");
+        for field in [
+            "redis_mode:standalone",
+            "tcp_port:6380",
+            "cluster_enabled:0",
+            "connected_slaves:0",
+            keys.as_str(),
+        ] {
+            assert!(info.contains(field), "{field} in {info}");
+        }
+        run_ids.extend(info.lines().find(|line| line.starts_with("run_id:")).map(str::to_owned));
+
+        let reports = [
+            "INFO server",
+            "INFO memory",
+            "INFO clients",
+            "ROLE",
+            "LASTSAVE",
+            "MEMORY STATS",
+            "SLOWLOG GET",
+            "SLOWLOG LEN",
+            "FUNCTION LIST",
+            "COMMAND COUNT",
+            "MODULE LIST",
+        ];
+        client.check("MULTI", "OK");
+        for line in ["DBSIZE", "CONFIG GET databases"].into_iter().chain(reports) {
+            client.check(line, "QUEUED");
+        }
+        let replies = client.line("EXEC");
+        assert_eq!(replies.items().len(), reports.len() + 2);
+        assert!(!replies.items().iter().any(|reply| reply.is_error()), "{replies}");
+        assert_eq!(replies.items()[0].integer(), 1);
+        assert!(replies.items()[1].to_string().contains("16"), "{replies}");
+
+        client.check("MULTI", "OK");
+        let refused = client.line("CLIENT SETNAME shared").to_string();
+        assert!(refused.ends_with("Send it outside the transaction"), "{refused}");
+    }
+    assert_eq!(run_ids.len(), DATABASES.len(), "each database has its own node");
+
+    let mut zero = connect(&cluster, 0);
+    zero.check("MULTI", "OK");
+    let refused = zero.line("INFO").to_string();
+    assert!(refused.ends_with("or use a database from 1 to 15"), "{refused}");
+
+    zero.check_all("DISCARD => OK\nACL SETUSER app on >secret ~* +@all -@dangerous => OK");
+    zero.check_all("AUTH app secret => OK\nSELECT 2 => OK\nMULTI => OK");
+    for line in ["INFO", "CONFIG GET requirepass"] {
+        assert!(zero.line(line).to_string().starts_with("-NOPERM"), "{line}");
     }
 }
 
