@@ -42,7 +42,7 @@
 //! - who may connect: `hub/security/entrance.rs`; a password: `command/acl/login.rs`; the audit log: the rule in a
 //!   command's row, and `command/dispatch/audit.rs`
 //! - `maxmemory-clients`: `hub/clients/memory.rs`
-//! - TLS: `config/tls.rs`, `server/net/tls.rs`
+//! - TLS: `config/tls`, `server/net/tls.rs`
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`
 //! - reads of a hot key do not exclude each other: `command/dispatch/locks/hot_reads.rs`
 //! - the worker of a connection: `server/net/listener.rs` chooses it, `server/balance.rs` moves busy connections
@@ -96,7 +96,7 @@
 //! - a node is declared dead: `cluster/lease.rs` decides, `peer/control/controller.rs` removes the node
 //! - a node may serve a slot: `peer/slots/ownership.rs`, while it has a lease
 //! - a node's lease: `peer/lease/holder.rs` renews it, `peer/lease/expiry.rs` handles its end
-//! - slots get a new owner: `cluster/placement.rs` and `cluster/rebalance.rs` decide, `peer/migration` executes
+//! - slots get a new owner: `cluster/placement.rs` and `cluster/rebalance.rs` decide, `peer/replication` executes
 //! - the replicas of a slot: `cluster/replica_placement.rs` chooses them, `cluster/slot_table/in_sync.rs` says
 //!   which of them can take over
 //! - the node of one of the databases 1 to 15: `cluster/databases` decides, `peer/control/databases.rs` proposes
@@ -105,7 +105,7 @@
 //! - copies and changes on their way to replicas: `peer/replication`
 //! - the pause at the end of a migration or a drain: `peer/replication/handover.rs`
 //! - a replica has diverged: `peer/replication/anti_entropy.rs`
-//! - a node restarts with its snapshot: `cluster/slot_table/restart.rs` decides, `peer/control/restart.rs` executes
+//! - a node restarts with its snapshot: `cluster/slot_table/membership.rs` decides, `peer/slots/restore.rs` executes
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
 //! # Glossary

@@ -25,8 +25,6 @@ const UPDATE: &str = "LARDER_TEST_WRITE_README";
 /// Maximum size of the front page in bytes, about three minutes read aloud.
 const FRONT_PAGE_MAX_BYTES: usize = 7_000;
 
-/// The page that quotes the names of Valkey's tests and settings.
-const FOREIGN_PAGE: &str = "tests/tcl-suite.md";
 /// Names that look like parameters.
 const NO_PARAMETERS: &[&str] = &[
     "allkeys-lfu",
@@ -189,6 +187,17 @@ fn links_have_targets() {
     assert!(!has_target(FRONT_PAGE, "no/such/file") && !has_target(FRONT_PAGE, "#no-such-heading"));
 }
 
+#[test]
+fn the_map_of_the_sources_names_paths_that_exist() {
+    let source = read("src/lib.rs");
+    let spans = code_spans(&source);
+    let paths: Vec<&String> = spans.iter().filter(|span| span.contains('/') && !span.contains(' ')).collect();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let exists = |name: &str| root.join("src").join(name).exists() || root.join(name).exists();
+    let dead: Vec<_> = paths.iter().filter(|name| !exists(name) && !exists(&format!("{name}.rs"))).collect();
+    assert!(paths.len() > 50 && dead.is_empty(), "{} paths, missing: {dead:#?}", paths.len());
+}
+
 /// The help of the subcommands whose flags the pages name on their own.
 fn subcommand_help() -> String {
     let mut help = String::new();
@@ -229,7 +238,7 @@ fn unknown(span: &str) -> Option<&'static str> {
 #[test]
 fn names_in_the_text_are_those_of_the_program() {
     let mut wrong = Vec::new();
-    for page in all_pages().into_iter().filter(|page| page != FOREIGN_PAGE) {
+    for page in all_pages() {
         let spans = code_spans(&read(&page));
         let unknown =
             spans.iter().filter_map(|span| unknown(span).map(|why| format!("{page}: {span}: {why}")));
