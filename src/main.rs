@@ -2,13 +2,12 @@
 //! each mistake, and an exit code.
 #![forbid(unsafe_code)]
 
-use anyhow::Context;
 use larder::app;
 use larder::cli::cluster::demo;
 use larder::cli::health::Output;
+use larder::cli::output::{self, complain, unless_closed};
 use larder::cli::{self, Invocation, logging, watch};
 use larder::config::store::ConfigStore;
-use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(why) => {
             for line in cli::error_line(&why).lines() {
-                eprintln!("larder: {line}");
+                complain(&format!("larder: {line}"));
             }
             ExitCode::FAILURE
         }
@@ -31,12 +30,12 @@ fn main() -> ExitCode {
 
 fn run() -> anyhow::Result<ExitCode> {
     let outcome = match cli::parse(std::env::args_os(), std::env::vars_os())? {
-        Invocation::Print(text) => print(&text),
+        Invocation::Print(text) => unless_closed(output::print_raw(text.as_bytes())),
         Invocation::Import(imported) => {
             for note in &imported.notes {
-                eprintln!("{note}");
+                complain(note);
             }
-            print(&imported.toml)
+            unless_closed(output::print_raw(imported.toml.as_bytes()))
         }
         Invocation::Console(console) => return console.run().map(ExitCode::from),
         Invocation::Demo(args) => demo::run(&args, &print),
@@ -44,10 +43,10 @@ fn run() -> anyhow::Result<ExitCode> {
         Invocation::Status { target, json } => return report(&watch::report::status(&target, json)?),
         Invocation::Top(target, args) => return report(&watch::top::run(&target, args)?),
         Invocation::Advise { target, json } => print(&watch::advise::run(&target, json)?),
-        Invocation::Events(server, args) => watch::events::run(&server, args, &|line| eprintln!("{line}")),
+        Invocation::Events(server, args) => unless_closed(watch::events::run(&server, args)),
         Invocation::Cluster(call) => return report(&call.run()?),
         Invocation::Transfer(server, transfer) => {
-            return report(&transfer.run(&server, &|line| eprintln!("{line}"))?);
+            return report(&transfer.run(&server, &complain)?);
         }
         Invocation::Serve(config) => serve(Arc::new(config)),
     };
@@ -64,10 +63,6 @@ fn serve(config: Arc<ConfigStore>) -> anyhow::Result<()> {
     app::run(config, move || log.reopen())
 }
 
-/// Writes to the standard output. A closed pipe (`larder --help | head`) is not an error.
 fn print(text: &str) -> anyhow::Result<()> {
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error).context("cannot print"),
-        _ => Ok(()),
-    }
+    unless_closed(output::print(text.as_bytes()))
 }

@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 use crate::cli::cluster::ClusterTask;
 use crate::cli::cluster::demo::DemoArgs;
-use crate::cli::console::ConsoleArgs;
+use crate::cli::console::args::ConsoleArgs;
 use crate::cli::transfer::{ExportArgs, ImportArgs};
 use crate::cli::watch::events::EventsArgs;
 use crate::cli::watch::top::TopArgs;
@@ -19,7 +19,7 @@ pub const STEP_SECONDS: u64 = 5;
 #[derive(Debug, Subcommand)]
 pub enum Task {
     /// Send commands to a server, as redis-cli does; without a command, show a prompt
-    Cli(ConsoleArgs),
+    Cli(Box<ConsoleArgs>),
     /// Send PING to a running server
     Ping(ProbeArgs),
     /// Exit with status 0 if a running server is ready, otherwise 1
@@ -121,20 +121,26 @@ pub struct ServerFlags {
     /// ACL user [default: default]
     #[arg(short, long, value_name = "user")]
     pub user: Option<String>,
-    /// Password, visible to other users in `ps` [default: REDISCLI_AUTH, or from the configuration]
+    /// Password, visible to other users in `ps` [default: REDISCLI_AUTH, or the configuration's for its own server]
     #[arg(short = 'a', long, alias = "pass", value_name = "password", allow_hyphen_values = true)]
     pub password: Option<String>,
     /// Connect with TLS [default: if the configuration has it for the port]
     #[arg(long, conflicts_with = "unixsocket")]
     pub tls: bool,
-    /// Certificate of the CA to trust, in addition to those of the system
+    /// Certificate of the CA to trust, instead of those of the system
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<String>,
+    /// Folder with such certificates
+    #[arg(long, value_name = "FOLDER")]
+    pub cacertdir: Option<PathBuf>,
+    /// Server name for the TLS handshake [default: the host]
+    #[arg(long, value_name = "NAME")]
+    pub sni: Option<String>,
     /// Client certificate
-    #[arg(long, value_name = "FILE", requires = "key")]
+    #[arg(long, value_name = "FILE")]
     pub cert: Option<String>,
     /// Private key of the client certificate
-    #[arg(long, value_name = "FILE", requires = "cert")]
+    #[arg(long, value_name = "FILE")]
     pub key: Option<String>,
     /// Accept any certificate of the server
     #[arg(long)]

@@ -65,8 +65,7 @@ pub fn command() -> Command {
         .arg(print("print-parameters", "Print the table of parameters in Markdown").hide(true))
         .arg(Arg::new("help-all").long("help-all").action(ArgAction::HelpLong).help("Print help with all parameters"))
         .arg(version_flag())
-        .args(param::listed().map(flag))
-        .mut_subcommand("cli", |cli| cli.version(version::with_commit()).disable_version_flag(true).arg(version_flag()));
+        .args(param::listed().map(flag));
     with_help(command)
 }
 
@@ -82,7 +81,8 @@ fn version_flag() -> Arg {
 /// Adds `--help` to a command and to all below it. `-h` does the same, unless it names the host as in redis-cli.
 fn with_help(command: Command) -> Command {
     let has_host = command.get_arguments().any(|arg| arg.get_short() == Some('h'));
-    let help = Arg::new("help").long("help").action(ArgAction::HelpShort).help("Print help");
+    let help =
+        Arg::new("help").long("help").action(ArgAction::HelpShort).help("Print help").help_heading(None);
     command.arg(if has_host { help } else { help.short('h') }).mut_subcommands(with_help)
 }
 

@@ -16,6 +16,7 @@
 //! - [`transfer`]: `larder import`, `larder export` and `larder upgrade`
 //! - [`health`]: the lines and the exit code of a verdict
 //! - [`json`], [`table`]: output as JSON, and as a table of text
+//! - [`output`]: writes to the standard output and error, without the control characters in a server's texts
 //! - [`signals`]: Ctrl-C for subcommands that have to clean up
 //! - [`logging`]: the log of this process
 
@@ -27,6 +28,7 @@ pub mod health;
 pub mod help;
 pub mod json;
 pub mod logging;
+pub mod output;
 pub mod probe;
 pub mod redis_conf;
 pub mod signals;
@@ -108,15 +110,17 @@ pub fn parse(
 ) -> anyhow::Result<Invocation> {
     let mut words: Vec<OsString> = arguments.collect();
     // The command in a compose file for Redis's image begins with the program.
-    if words.get(1).is_some_and(|word| is_server_program(word) || is_client_program(word)) {
+    if words.get(1).is_some_and(|word| is_server_program(word) || client_program(word).is_some()) {
         words.remove(0);
     }
     let Some((program, words)) = words.split_first() else { bail!("the program has no name") };
     let mut defaults = defaults(variables)?;
-    if is_client_program(program) {
+    if let Some(name) = client_program(program) {
         // The original does not read the server's variables for the password.
         defaults.environment.passwords = Default::default();
-        return subcommand(&[&["cli".into()], words].concat(), &defaults, Manner::RedisCli);
+        // Without a host behind it, `-h` asks for help.
+        let words = if words == ["-h"] { vec!["--help".into()] } else { words.to_vec() };
+        return subcommand(&[vec!["cli".into()], words].concat(), &defaults, Manner::RedisCli(name));
     }
     let first = words.first().and_then(|word| word.to_str());
     if first.is_some_and(|word| word == "help" || Task::has_subcommand(word) || word == "info") {
@@ -132,8 +136,10 @@ pub fn parse(
     server(&texts, defaults, product)
 }
 
-fn is_client_program(word: &OsString) -> bool {
-    Path::new(word).file_name().is_some_and(|name| name == "redis-cli" || name == "valkey-cli")
+/// The name of the client that a path stands for.
+fn client_program(word: &OsString) -> Option<&'static str> {
+    let name = Path::new(word).file_name()?;
+    ["redis-cli", "valkey-cli"].into_iter().find(|known| name == *known)
 }
 
 /// The text of an error for the user. If a server has asked for a password, it says how to give one.
@@ -153,7 +159,7 @@ fn defaults(variables: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Re
     let mut password = None;
     for (name, value) in variables {
         let Some(name) = name.to_str() else { continue };
-        if PASSWORD_VARIABLES.contains(&name) && !value.is_empty() {
+        if PASSWORD_VARIABLES.contains(&name) && (password.is_none() || !value.is_empty()) {
             password = Some(value.to_string_lossy().into_owned());
         } else if Environment::knows(name) {
             let value = value.into_string().map_err(|_| anyhow!("{name}: not valid UTF-8"))?;
@@ -183,13 +189,18 @@ fn read(words: impl IntoIterator<Item = OsString>, hint: &str) -> anyhow::Result
 
 fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow::Result<Invocation> {
     let hint = format!("see `larder help {}`", words[0].to_string_lossy()).replace("help help", "help");
-    let matches = match read(words.to_vec(), &hint)? {
+    let explain = |error| console::args::missing_mode(words).unwrap_or(error);
+    let matches = match read(words.to_vec(), &hint).map_err(explain)? {
         Ok(matches) => matches,
         Err(text) => return Ok(Invocation::Print(text)),
     };
     let target_of = |flags: &ServerFlags| anyhow::Ok(defaults.target(flags)?.0);
     Ok(match Task::from_arg_matches(&matches)? {
-        Task::Cli(args) => Invocation::Console(Console::new(args, manner, target_of)?),
+        Task::Cli(args) if args.version => Invocation::Print(manner.version(defaults)?),
+        Task::Cli(mut args) => {
+            args.apply_url(matches.subcommand().map_or(&matches, |(_, own)| own))?;
+            Invocation::Console(Console::new(args, manner, defaults)?)
+        }
         Task::Ping(args) => Invocation::Probe(Probe { health: None, ..defaults.healthcheck(&args)? }),
         Task::Healthcheck(args) => Invocation::Probe(defaults.healthcheck(&args)?),
         Task::Status { server, json } => Invocation::Status { target: target_of(&server)?, json },

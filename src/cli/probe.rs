@@ -161,7 +161,7 @@ mod tests {
         ServerTarget {
             endpoint: Endpoint::Tcp(String::from("127.0.0.1"), port),
             user: String::new(),
-            password: String::new(),
+            password: None,
             timeout: Duration::from_secs(10),
         }
     }
@@ -194,7 +194,10 @@ mod tests {
         let why = run(probe(answering(""))).expect_err("it hangs up");
         assert!(why.contains("closed"), "{why}");
         let refusing = Probe {
-            target: ServerTarget { password: String::from("x"), ..target(answering("-WRONGPASS no\r\n")) },
+            target: ServerTarget {
+                password: Some(String::from("x")),
+                ..target(answering("-WRONGPASS no\r\n"))
+            },
             health: None,
         };
         assert!(run(refusing).is_err_and(|why| why.contains("authentication failed")));

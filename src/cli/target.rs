@@ -1,8 +1,8 @@
 //! The server of a subcommand: that of its flags, or else that of the configuration. Also the check that it is a
 //! Larder, and its address in the commands that a subcommand suggests.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::PathBuf;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::bail;
@@ -14,7 +14,7 @@ use crate::client::connection::ServerConnection;
 use crate::client::endpoint::{Endpoint, ServerTarget};
 use crate::config::Config;
 use crate::config::environment::Environment;
-use crate::config::tls::TlsFiles;
+use crate::config::tls::{TlsFiles, TlsOverrides};
 use crate::config::types::BindAddress;
 
 /// The variables that apply where a subcommand has no flag.
@@ -34,10 +34,10 @@ impl Defaults {
         let readiness = match config.metrics_port {
             0 => None,
             _ if is_named => None,
-            port if config.tls_metrics => Some(Endpoint::NodeTls(
+            port if config.tls_metrics => Some(Endpoint::Tls(
                 connectable_host(&config.metrics_bind),
                 port,
-                TlsFiles::read(&config)?.into(),
+                Some(TlsFiles::read(&config)?.into()),
             )),
             port => Some(Endpoint::Tcp(connectable_host(&config.metrics_bind), port)),
         };
@@ -47,8 +47,12 @@ impl Defaults {
 
     /// The server named by flags or by the configuration, and that configuration.
     pub fn target(&self, flags: &ServerFlags) -> anyhow::Result<(ServerTarget, Config)> {
-        if !flags.tls && (flags.cacert.is_some() || flags.cert.is_some() || flags.insecure) {
-            bail!("--cacert, --cert and --insecure need --tls");
+        let has_files = flags.cacert.is_some() || flags.cacertdir.is_some() || flags.cert.is_some();
+        if !flags.tls && (has_files || flags.sni.is_some() || flags.insecure) {
+            bail!("--cacert, --cacertdir, --cert, --sni and --insecure need --tls");
+        }
+        if flags.cert.is_some() != flags.key.is_some() {
+            bail!("--cert and --key need each other");
         }
         let config = Sources::new(flags.config.as_ref(), &self.environment).configure()?.config;
         let host = flags.host.clone();
@@ -60,25 +64,66 @@ impl Defaults {
         let host = host.unwrap_or_else(|| connectable_host(&config.bind));
         let uses_tls = config.tls_cluster
             || config.tls_port != 0 && port.map_or(config.port == 0, |port| port == config.tls_port);
-        let password = flags.password.as_ref().or(self.password.as_ref());
-        let target = ServerTarget {
-            endpoint: match socket {
-                Some(path) => Endpoint::Unix(PathBuf::from(path)),
-                None if flags.tls => {
-                    let own_port = if config.tls_port == 0 { config.port } else { config.tls_port };
-                    Endpoint::Tls(host, port.unwrap_or(own_port), Some(tls_files(flags, &config)?.into()))
-                }
-                None if uses_tls => {
-                    Endpoint::NodeTls(host, port.unwrap_or(config.tls_port), TlsFiles::read(&config)?.into())
-                }
-                None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
-            },
-            user: flags.user.clone().unwrap_or_default(),
-            password: password.map_or(config.requirepass.expose(), String::as_str).to_owned(),
-            timeout: Duration::from_secs(STEP_SECONDS),
+        let endpoint = match socket {
+            Some(path) => Endpoint::Unix(PathBuf::from(path)),
+            None if flags.tls || uses_tls => {
+                let own_port = if config.tls_port == 0 { config.port } else { config.tls_port };
+                Endpoint::Tls(host, port.unwrap_or(own_port), Some(tls_files(flags, &config)?.into()))
+            }
+            None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
         };
-        Ok((target, config))
+        let user = flags.user.clone().unwrap_or_default();
+        // Variables such as LARDER_REQUIREPASS are set for the local server, and the user may not know of them. A file
+        // in a flag is meant for this call.
+        let is_meant = flags.config.is_some() || is_own_endpoint(&endpoint, &config);
+        let configured = Some(config.requirepass.expose().to_owned())
+            .filter(|password| is_meant && !password.is_empty() && ["", "default"].contains(&user.as_str()));
+        let password = self.given_password(flags).or(configured);
+        Ok((ServerTarget { endpoint, user, password, timeout: Duration::from_secs(STEP_SECONDS) }, config))
     }
+
+    /// The password that the user has given for any server. An empty variable counts only for a named user.
+    pub fn given_password(&self, flags: &ServerFlags) -> Option<String> {
+        let variable = self.password.clone().filter(|password| !password.is_empty() || flags.user.is_some());
+        flags.password.clone().or(variable)
+    }
+}
+
+/// Whether the server of this configuration listens at the endpoint. Of all host names, only `localhost` counts, because
+/// a name server may give the connection another address than this check.
+fn is_own_endpoint(endpoint: &Endpoint, config: &Config) -> bool {
+    let (host, port) = match endpoint {
+        Endpoint::Unix(path) => return *path == Path::new(&config.unixsocket),
+        Endpoint::Tcp(host, port) | Endpoint::Tls(host, port, _) => (host, *port),
+    };
+    let ip =
+        if host.eq_ignore_ascii_case("localhost") { Ok(Ipv4Addr::LOCALHOST.into()) } else { host.parse() };
+    let Ok(ip): Result<IpAddr, _> = ip else { return false };
+    let covers = |bound: &BindAddress| {
+        bound.ip == ip
+            || bound.ip.is_unspecified() && bound.ip.is_ipv4() == ip.is_ipv4() && is_of_this_machine(ip, port)
+    };
+    let ports = [
+        config.port,
+        config.tls_port,
+        config.admin_port,
+        config.gateway_port,
+        config.sentinel_port,
+        config.cluster_external_port,
+    ];
+    ports.contains(&port) && config.bind.iter().any(covers)
+}
+
+/// The system reaches each of its own addresses from that same address. A datagram socket shows the choice without
+/// sending anything.
+fn is_of_this_machine(ip: IpAddr, port: u16) -> bool {
+    let any = if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let source = || {
+        let socket = UdpSocket::bind((any, 0))?;
+        socket.connect((ip, port))?;
+        socket.local_addr()
+    };
+    ip.is_loopback() || source().is_ok_and(|source| source.ip() == ip)
 }
 
 /// The server is a Redis or a Valkey, which have the same default port.
@@ -99,7 +144,7 @@ pub fn require_larder(target: &ServerTarget) -> anyhow::Result<()> {
 pub fn address_flags(endpoint: &Endpoint) -> String {
     match endpoint {
         Endpoint::Tcp(host, port) => format!("-h {host} -p {port}"),
-        Endpoint::Tls(host, port, _) | Endpoint::NodeTls(host, port, _) => {
+        Endpoint::Tls(host, port, _) => {
             format!("-h {host} -p {port} --tls --cacert FILE")
         }
         Endpoint::Unix(path) => format!("-s {}", path.display()),
@@ -118,14 +163,20 @@ pub fn with_address(text: &str, endpoint: &Endpoint) -> String {
     parts.join("`")
 }
 
-/// The certificates for `--tls`: those of the flags, or else those of the configuration.
+/// The certificates for TLS: those of the flags, or else those of the configuration.
 fn tls_files(flags: &ServerFlags, config: &Config) -> anyhow::Result<TlsFiles> {
     let mut config = config.clone();
-    config.tls_ca_cert_file = flags.cacert.clone().unwrap_or(config.tls_ca_cert_file);
+    if flags.cacert.is_some() || flags.cacertdir.is_some() {
+        config.tls_ca_cert_file = flags.cacert.clone().unwrap_or_default();
+    }
     config.tls_client_cert_file = flags.cert.clone().unwrap_or(config.tls_client_cert_file);
     config.tls_client_key_file = flags.key.clone().unwrap_or(config.tls_client_key_file);
     let mut files = TlsFiles::read(&config)?;
-    files.trusts_any_server = flags.insecure;
+    files.overrides = TlsOverrides {
+        trusts_any_server: flags.insecure,
+        authority_dir: flags.cacertdir.clone(),
+        server_name: flags.sni.clone().filter(|name| !name.is_empty()),
+    };
     Ok(files)
 }
 

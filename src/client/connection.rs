@@ -35,6 +35,7 @@ pub struct ServerConnection {
     received: Vec<u8>,
     /// Bytes of `received` that were used.
     used: usize,
+    framer: ReplyFramer,
 }
 
 impl ServerConnection {
@@ -49,7 +50,8 @@ impl ServerConnection {
 
     /// Connects, and sends nothing.
     pub fn open_without_login(target: &ServerTarget) -> anyhow::Result<Self> {
-        Ok(Self { stream: target.endpoint.connect(target.timeout)?, received: Vec::new(), used: 0 })
+        let stream = target.endpoint.connect(target.timeout)?;
+        Ok(Self { stream, received: Vec::new(), used: 0, framer: ReplyFramer::default() })
     }
 
     /// Sends a command and reads its reply. An error reply becomes an `Err`.
@@ -118,16 +120,20 @@ impl ServerConnection {
     }
 
     fn receive(&mut self, max_bytes: usize) -> anyhow::Result<&[u8]> {
-        let mut framer = ReplyFramer::default();
+        self.try_receive(max_bytes)?.context("no reply from the server in time")
+    }
+
+    /// Returns `None` if a read has timed out or would block. The next call goes on with the same reply.
+    fn try_receive(&mut self, max_bytes: usize) -> anyhow::Result<Option<&[u8]>> {
         loop {
             let unused = &self.received[self.used..];
             if unused.first() == Some(&TLS_ALERT) {
                 bail!("this port uses TLS; connect with --tls and --cacert FILE, or with a rediss:// URL");
             }
-            match framer.find_end(unused) {
+            match self.framer.find_end(unused) {
                 Ok(Some(length)) => {
                     self.used += length;
-                    return Ok(&self.received[self.used - length..self.used]);
+                    return Ok(Some(&self.received[self.used - length..self.used]));
                 }
                 Ok(None) if unused.len() < max_bytes => {}
                 Ok(None) => bail!("the reply exceeds {max_bytes} bytes"),
@@ -140,12 +146,19 @@ impl ServerConnection {
             self.received.truncate(before + *read.as_ref().unwrap_or(&0));
             match read {
                 Ok(0) => bail!("the server closed the connection"),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
                     bail!("no reply from the server: {error}{}", tls::advice(&error));
                 }
                 _ => {}
             }
         }
+    }
+
+    /// Turns this into a connection that never waits.
+    pub fn into_duplex(self) -> anyhow::Result<Duplex> {
+        self.stream.stop_blocking()?;
+        Ok(Duplex(self))
     }
 
     /// Makes these bytes the next ones to be read.
@@ -165,6 +178,29 @@ impl Read for ServerConnection {
             [] => self.stream.read(buffer),
             mut unused => unused.read(buffer).inspect(|read| self.used += read),
         }
+    }
+}
+
+/// A connection that never waits, for a stream of requests of any length. A server stops reading while its replies
+/// are not read, so a client that waited in a write would wait for ever.
+pub struct Duplex(ServerConnection);
+
+impl Duplex {
+    /// Sends as many of these bytes as the socket takes now, and returns their number. With TLS, a later call sends the
+    /// last of them, so call it without bytes, too.
+    pub fn send_some(&mut self, bytes: &[u8]) -> anyhow::Result<usize> {
+        let stream = &mut self.0.stream;
+        match stream.flush().and_then(|()| if bytes.is_empty() { Ok(0) } else { stream.write(bytes) }) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                Ok(0)
+            }
+            sent => sent.context("cannot send to the server"),
+        }
+    }
+
+    /// The next reply, not decoded; `None` if it has not arrived in full.
+    pub fn arrived_reply(&mut self) -> anyhow::Result<Option<&[u8]>> {
+        self.0.try_receive(REPLY_BYTES_MAX)
     }
 }
 

@@ -9,32 +9,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use rustls::{ClientConnection, StreamOwned};
 use url::Url;
 
 use crate::client::dns::resolve_blocking;
-use crate::client::tls::{self, Trust};
+use crate::client::tls::{self, TlsStream};
 use crate::config::tls::TlsFiles;
 
-const DEFAULT_PORT: u16 = 6379;
+/// The port of a URL that names none.
+pub const DEFAULT_PORT: u16 = 6379;
+const URL_FORM: &str = "expected a URL such as redis://user:password@host:6379/0";
 
 /// Address of a server's client port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
     /// Host name or address, and port.
     Tcp(String, u16),
-    /// TLS to the source of an import, or with `--tls`. The authorities of the system count, and those of the files.
+    /// The same with TLS. The files have the CAs to trust and the certificate to present.
     Tls(String, u16, Option<Arc<TlsFiles>>),
-    /// TLS to a node, with the authority and the certificate of the `tls-` parameters.
-    NodeTls(String, u16, Arc<TlsFiles>),
     Unix(PathBuf),
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp(host, port) | Self::Tls(host, port, _) | Self::NodeTls(host, port, _) => {
+            Self::Tcp(host, port) | Self::Tls(host, port, _) => {
                 write!(f, "{host}:{port}")
             }
             Self::Unix(path) => path.display().fmt(f),
@@ -48,24 +47,33 @@ pub struct ServerTarget {
     pub endpoint: Endpoint,
     /// Empty for the default user.
     pub user: String,
-    /// Empty for none.
-    pub password: String,
+    pub password: Option<String>,
     /// Limit for each step: connecting, each write, each read.
     pub timeout: Duration,
 }
 
-impl ServerTarget {
-    /// Parses `redis://[[user]:password@]host[:port][/database]`, or the same with `rediss://` for TLS. Returns the
-    /// database, too.
+/// The parts of `redis://[[user]:password@]host[:port][/database]`, or of the same with `rediss://` for TLS.
+pub struct ServerUrl {
+    pub uses_tls: bool,
+    pub host: Option<String>,
+    pub port: Option<u16>,
+    pub user: Option<String>,
+    pub password: Option<String>,
+    pub database: Option<u64>,
+    /// Whether a query or a fragment follows, as client libraries have for their settings.
+    has_settings: bool,
+}
+
+impl ServerUrl {
+    /// Parses a URL.
     ///
     /// # Errors
     /// The expected form. The text never repeats the password.
-    pub fn from_url(url: &str, timeout: Duration) -> anyhow::Result<(Self, Option<u64>)> {
-        const FORM: &str = "expected a URL such as redis://user:password@host:6379/0";
-        Self::parse_url(url, timeout).context(FORM)
+    pub fn parse(url: &str) -> anyhow::Result<Self> {
+        Self::split(url).context(URL_FORM)
     }
 
-    fn parse_url(url: &str, timeout: Duration) -> Option<(Self, Option<u64>)> {
+    fn split(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         // The credentials bypass `Url`, which would end them at a `/`, `?` or `#` in the password.
         let (credentials, address) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -75,25 +83,49 @@ impl ServerTarget {
             Some((ip, port)) if ip.parse::<Ipv6Addr>().is_ok() => format!("redis://[{ip}]:{port}"),
             _ => format!("redis://{address}"),
         };
-        let url = Url::parse(&url).ok().filter(|url| url.query().is_none() && url.fragment().is_none())?;
-        let host = unescape(url.host_str()?.trim_matches(['[', ']']))?;
-        let port = url.port().unwrap_or(DEFAULT_PORT);
-        let endpoint = match scheme {
-            "redis" | "valkey" => Endpoint::Tcp(host, port),
-            "rediss" | "valkeys" => Endpoint::Tls(host, port, None),
-            _ => return None,
-        };
-        let db = match url.path().strip_prefix('/') {
-            None | Some("") => None,
-            Some(db) => Some(db.parse().ok()?),
-        };
-        Some((Self { endpoint, user: unescape(user)?, password: unescape(password)?, timeout }, db))
+        let url = Url::parse(&url).ok()?;
+        let host = unescape(url.host_str().unwrap_or_default().trim_matches(['[', ']']))?;
+        Some(Self {
+            uses_tls: match scheme.to_ascii_lowercase().as_str() {
+                "redis" | "valkey" => false,
+                "rediss" | "valkeys" => true,
+                _ => return None,
+            },
+            host: Some(host).filter(|host| !host.is_empty()),
+            port: url.port(),
+            user: Some(unescape(user)?).filter(|user| !user.is_empty()),
+            password: Some(unescape(password)?).filter(|_| !credentials.is_empty()),
+            database: match url.path().strip_prefix('/') {
+                None | Some("") => None,
+                Some(number) => Some(number.parse().ok()?),
+            },
+            has_settings: url.query().is_some() || url.fragment().is_some(),
+        })
+    }
+}
+
+impl ServerTarget {
+    /// The server and the database of a [`ServerUrl`]. It must have a host, and no settings, which might name another
+    /// database.
+    ///
+    /// # Errors
+    /// The expected form. The text never repeats the password.
+    pub fn from_url(url: &str, timeout: Duration) -> anyhow::Result<(Self, Option<u64>)> {
+        let url = ServerUrl::parse(url)?;
+        let host = url.host.filter(|_| !url.has_settings).context(URL_FORM)?;
+        let port = url.port.unwrap_or(DEFAULT_PORT);
+        let endpoint = if url.uses_tls { Endpoint::Tls(host, port, None) } else { Endpoint::Tcp(host, port) };
+        let user = url.user.unwrap_or_default();
+        Ok((Self { endpoint, user, password: url.password, timeout }, url.database))
     }
 
-    /// The words of AUTH; `None` without a password.
+    /// The words of AUTH; `None` if there is no login. An empty password is that of a named user with `nopass`.
     pub fn auth_command(&self) -> Option<Vec<&str>> {
-        let words = ["AUTH", &self.user, &self.password].into_iter().filter(|word| !word.is_empty());
-        (!self.password.is_empty()).then(|| words.collect())
+        match (self.user.as_str(), self.password.as_deref()?) {
+            ("", "") => None,
+            ("", password) => Some(vec!["AUTH", password]),
+            (user, password) => Some(vec!["AUTH", user, password]),
+        }
     }
 
     /// The same credentials and transport for another node. An empty host stands for this one's.
@@ -101,7 +133,6 @@ impl ServerTarget {
         let or_own = |own: &str| if host.is_empty() { own } else { host }.to_owned();
         let endpoint = match &self.endpoint {
             Endpoint::Tls(own, _, files) => Endpoint::Tls(or_own(own), port, files.clone()),
-            Endpoint::NodeTls(own, _, files) => Endpoint::NodeTls(or_own(own), port, Arc::clone(files)),
             Endpoint::Tcp(own, _) => Endpoint::Tcp(or_own(own), port),
             Endpoint::Unix(_) => Endpoint::Tcp(or_own("127.0.0.1"), port),
         };
@@ -128,11 +159,21 @@ pub trait ByteStream: Read + Write + Send {
     /// # Errors
     /// Those of the system.
     fn limit_reads(&self, timeout: Duration) -> io::Result<()>;
+
+    /// Makes reads and writes fail with `WouldBlock` instead of waiting.
+    ///
+    /// # Errors
+    /// Those of the system.
+    fn stop_blocking(&self) -> io::Result<()>;
 }
 
 impl ByteStream for TcpStream {
     fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
         self.set_read_timeout(Some(timeout))
+    }
+
+    fn stop_blocking(&self) -> io::Result<()> {
+        self.set_nonblocking(true)
     }
 }
 
@@ -140,11 +181,19 @@ impl ByteStream for UnixStream {
     fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
         self.set_read_timeout(Some(timeout))
     }
+
+    fn stop_blocking(&self) -> io::Result<()> {
+        self.set_nonblocking(true)
+    }
 }
 
-impl ByteStream for StreamOwned<ClientConnection, TcpStream> {
+impl ByteStream for TlsStream {
     fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
-        self.sock.limit_reads(timeout)
+        self.0.sock.limit_reads(timeout)
+    }
+
+    fn stop_blocking(&self) -> io::Result<()> {
+        self.0.sock.stop_blocking()
     }
 }
 
@@ -157,10 +206,7 @@ impl Endpoint {
         let stream: io::Result<Box<dyn ByteStream>> = match self {
             Self::Tcp(host, port) => connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _),
             Self::Tls(host, port, files) => {
-                connect_tls(host, *port, timeout, tls::config(files.as_deref(), Trust::Public)?)
-            }
-            Self::NodeTls(host, port, files) => {
-                connect_tls(host, *port, timeout, tls::config(Some(files), Trust::Private)?)
+                connect_tls(host, *port, timeout, tls::session(host, files.as_deref())?)
             }
             Self::Unix(path) => UnixStream::connect(path)
                 .and_then(|stream| stream.set_write_timeout(Some(timeout)).map(|()| Box::new(stream) as _)),
@@ -186,15 +232,13 @@ fn connect_tls(
     host: &str,
     port: u16,
     timeout: Duration,
-    config: Arc<ClientConfig>,
+    mut session: ClientConnection,
 ) -> io::Result<Box<dyn ByteStream>> {
     let mut stream = connect_tcp(host, port, timeout)?;
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
     session
         .complete_io(&mut stream)
         .map_err(|why| io::Error::other(format!("{why}{}", tls::advice(&why))))?;
-    Ok(Box::new(StreamOwned::new(session, stream)))
+    Ok(Box::new(TlsStream(StreamOwned::new(session, stream))))
 }
 
 #[cfg(test)]
@@ -205,7 +249,7 @@ mod tests {
 
     fn parse(url: &str) -> Option<(Endpoint, String, String, Option<u64>)> {
         let (target, db) = ServerTarget::from_url(url, Duration::ZERO).ok()?;
-        Some((target.endpoint, target.user, target.password, db))
+        Some((target.endpoint, target.user, target.password.unwrap_or_default(), db))
     }
 
     #[test]
@@ -233,6 +277,7 @@ mod tests {
             "redis://",
             "redis://cache:x",
             "redis://cache/x",
+            "redis://cache?db=3",
             "redis://:%4@cache",
         ] {
             assert_eq!(parse(url), None, "{url}");

@@ -1,39 +1,59 @@
-//! TLS to other servers: the source of an import, and the server of a subcommand.
+//! TLS to other servers: the primary of REPLICAOF, the source of an import, and the server of a subcommand.
 
-use std::io;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
 use std::sync::Arc;
 
+use anyhow::{anyhow, ensure};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{AlertDescription, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    AlertDescription, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    StreamOwned,
+};
 
 use crate::config::tls::{self, TlsFiles, check_dates, provider};
 
-/// The authorities that a connection trusts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trust {
-    /// Those of `tls-ca-cert-file`.
-    Private,
-    /// Also those of the system.
-    Public,
+/// The CAs that a connection trusts.
+#[derive(Debug)]
+struct Authorities {
+    certificates: Vec<CertificateDer<'static>>,
+    /// Public CAs sign for any applicant, so the server's certificate must have its name. As in Redis, a certificate
+    /// of a named CA needs none.
+    are_public: bool,
 }
 
-/// The configuration for a connection. It presents the certificate of `files`, if they have one.
+/// Decides which CAs all connections to other servers trust: the named ones, and those of the system only if none is
+/// named. Otherwise a public certificate would be enough to get a password that is meant for a private network.
+fn authorities(files: Option<&TlsFiles>) -> anyhow::Result<Authorities> {
+    let mut named = files.map(TlsFiles::authorities).transpose()?.unwrap_or_default();
+    if let Some(dir) = files.and_then(|files| files.overrides.authority_dir.as_deref()) {
+        named.extend(rustls_native_certs::load_certs_from_paths(None, Some(dir)).certs);
+        ensure!(!named.is_empty(), "--cacertdir: {} has no readable certificate", dir.display());
+    }
+    let are_public = named.is_empty();
+    let certificates = if are_public { rustls_native_certs::load_native_certs().certs } else { named };
+    Ok(Authorities { certificates, are_public })
+}
+
+/// A session with `host` before its handshake. It presents the certificate of `files`, if they have one.
 ///
 /// # Errors
 /// One line with the parameter at fault.
-pub(super) fn config(files: Option<&TlsFiles>, trust: Trust) -> anyhow::Result<Arc<ClientConfig>> {
+pub(super) fn session(host: &str, files: Option<&TlsFiles>) -> anyhow::Result<ClientConnection> {
+    let name = files.and_then(|files| files.overrides.server_name.as_deref()).unwrap_or(host);
+    let server_name = ServerName::try_from(name.to_owned())
+        .map_err(|_| anyhow!("'{name}' is no name for TLS; give --sni a host name without a port"))?;
+    Ok(ClientConnection::new(config(files)?, server_name)?)
+}
+
+fn config(files: Option<&TlsFiles>) -> anyhow::Result<Arc<ClientConfig>> {
     let verifier = ServerVerifier {
-        trusts_any: files.is_some_and(|files| files.trusts_any_server),
-        private: files.map(TlsFiles::authorities).transpose()?.unwrap_or_default(),
-        public: if trust == Trust::Public {
-            rustls_native_certs::load_native_certs().certs
-        } else {
-            Vec::new()
-        },
+        trusts_any: files.is_some_and(|files| files.overrides.trusts_any_server),
+        authorities: authorities(files)?,
         algorithms: provider().signature_verification_algorithms,
     };
     let versions = files.map_or_else(|| rustls::DEFAULT_VERSIONS.to_vec(), TlsFiles::versions);
@@ -54,7 +74,7 @@ pub(super) fn advice(error: &io::Error) -> String {
     String::from(match cause {
         Some(rustls::Error::InvalidCertificate(_)) => {
             "; name the server's CA or its self-signed certificate in tls-ca-cert-file (LARDER_TLS_CA_CERT_FILE), \
-             or with --cacert after --tls"
+             with --cacert after --tls, or with --source-cacert for the source of an import"
         }
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
             "; name a client certificate in tls-cert-file and tls-key-file (LARDER_TLS_CERT_FILE, LARDER_TLS_KEY_FILE), \
@@ -64,15 +84,39 @@ pub(super) fn advice(error: &io::Error) -> String {
     })
 }
 
-/// Accepts a certificate that is itself trusted, that a private CA has signed, or that a public CA has signed for the
-/// server's name.
+/// A socket with a TLS session whose handshake is complete.
+pub(super) struct TlsStream(pub StreamOwned<ClientConnection, TcpStream>);
+
+impl Read for TlsStream {
+    /// rustls's own method writes pending bytes first. It would hold back replies while the server does not read.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let StreamOwned { conn, sock } = &mut self.0;
+        loop {
+            match conn.reader().read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return read,
+            }
+            conn.read_tls(sock)?;
+            conn.process_new_packets().map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+        }
+    }
+}
+
+impl Write for TlsStream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Accepts a certificate that is itself trusted, or that a trusted CA has signed.
 #[derive(Debug)]
 struct ServerVerifier {
     trusts_any: bool,
-    /// The certificates of `tls-ca-cert-file`. As in Redis, those that they sign need no name.
-    private: Vec<CertificateDer<'static>>,
-    /// The certificates of the system, or of `SSL_CERT_FILE`.
-    public: Vec<CertificateDer<'static>>,
+    authorities: Authorities,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -89,26 +133,16 @@ impl ServerCertVerifier for ServerVerifier {
             return Ok(ServerCertVerified::assertion());
         }
         // `openssl req -x509` marks a self-signed certificate as a CA, which rustls would reject for a server.
-        if self.private.iter().chain(&self.public).any(|trusted| trusted == certificate) {
+        if self.authorities.certificates.iter().any(|trusted| trusted == certificate) {
             let dates = check_dates(certificate, now.as_secs() * 1000);
             dates.map_err(|why| rustls::Error::General(why.to_string()))?;
             return Ok(ServerCertVerified::assertion());
         }
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let verify = |authorities: &[CertificateDer<'static>]| {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(authorities.iter().cloned());
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )
-        };
-        if let Err(why) = verify(&self.private) {
-            // A private CA that has signed the certificate has the more useful error.
-            verify(&self.public).map_err(|_| why)?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(self.authorities.certificates.iter().cloned());
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)?;
+        if self.authorities.are_public {
             verify_server_name(&parsed, name)?;
         }
         Ok(ServerCertVerified::assertion())

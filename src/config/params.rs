@@ -130,7 +130,7 @@ parameters! {
         tls_external_key_file: String = Param::plain("tls-external-key-file", "");
         /// Whether the HTTP port uses TLS. `tls-auth-clients` then applies to `/metrics`, but not to the probes.
         tls_metrics: bool = Param::plain("tls-metrics", "no");
-        /// Whether `REPLICAOF` uses TLS. It presents a client certificate, and trusts `tls-ca-cert-file` and the system's CAs.
+        /// Whether `REPLICAOF` uses TLS. It presents a client certificate, and trusts `tls-ca-cert-file`, or the system's CAs without one.
         tls_replication: bool = Param::plain("tls-replication", "no").mutable();
         /// Whether a node announces `tls-port` to clients. `gateway-port`, `sentinel-port` and `cluster-external-port`
         /// then use TLS, too. All nodes need the same value.

@@ -201,7 +201,7 @@ fn the_map_of_the_sources_names_paths_that_exist() {
 /// The help of the subcommands whose flags the pages name on their own.
 fn subcommand_help() -> String {
     let mut help = String::new();
-    for subcommand in ["cli", "top", "events"] {
+    for subcommand in ["cli", "top", "events", "import"] {
         let words = ["larder", subcommand, "--help"].into_iter().map(OsString::from);
         if let Ok(cli::Invocation::Print(text)) = cli::parse(words, iter::empty()) {
             help += &text;

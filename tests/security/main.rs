@@ -16,6 +16,7 @@ mod secrets;
 mod support;
 mod tls;
 mod tls_clients;
+mod tools;
 mod users;
 
 use std::fs;

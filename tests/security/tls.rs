@@ -42,7 +42,7 @@ impl Authority {
         Some(authority)
     }
 
-    fn openssl(&self, line: &str) {
+    pub fn openssl(&self, line: &str) {
         let made = tool::run(Command::new("openssl").args(line.split(' ')).current_dir(&self.dir), b"");
         assert!(made.status.success(), "{}", made.all());
     }

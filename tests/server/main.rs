@@ -6,6 +6,7 @@ mod clients;
 mod config;
 mod connections;
 mod console;
+mod console_modes;
 mod error_stats;
 mod events;
 mod first_steps;

@@ -13,21 +13,32 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::families;
 
 const GENERAL_HELP: &str = "Type a command with its arguments, such as SET greeting \"hello world\" EX 60.\n\
-    Tab completes commands and their options, and HELP SET describes one. QUIT or Ctrl-D ends.\n";
+    Tab completes commands and their options, and HELP SET describes one, or HELP @HASH a group. QUIT or Ctrl-D ends.\n";
 
 /// Whether a line that begins with this word asks for help.
 pub(super) fn is_help(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"help") || word == b"?"
 }
 
-/// The syntax and the summary of the command that `words` begin with, or of each of its subcommands.
+/// The syntax and the summary of the command that `words` begin with, or of each of its subcommands. A word such as
+/// `@hash` stands for all commands of that group.
 pub(super) fn help(words: &[Vec<u8>]) -> String {
     let Some(name) = words.first() else { return GENERAL_HELP.to_owned() };
-    let Some(command) = find(name, words.get(1).map(Vec::as_slice)) else {
-        return format!("There is no command '{}'. COMMAND LIST names all.\n", name.escape_ascii());
+    let table = families::table();
+    let commands: Vec<&Command> = match name.strip_prefix(b"@") {
+        Some(group) => table
+            .commands()
+            .filter(|command| group.eq_ignore_ascii_case(command.spec.group.name().as_bytes()))
+            .collect(),
+        None => Vec::from_iter(find(name, words.get(1).map(Vec::as_slice))),
     };
+    if commands.is_empty() {
+        return format!("There is no command '{}'. COMMAND LIST names all.\n", name.escape_ascii());
+    }
     let mut text = String::new();
-    for described in std::iter::once(command).chain(families::table().subcommands(command)) {
+    for described in
+        commands.into_iter().flat_map(|command| std::iter::once(command).chain(table.subcommands(command)))
+    {
         if let Some(syntax) = described.syntax() {
             text += &format!("{syntax}\n    {}\n", described.spec.summary);
         }

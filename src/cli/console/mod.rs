@@ -1,35 +1,53 @@
-//! `larder cli`: a small client with the common flags and the output of redis-cli. The image has no other.
+//! `larder cli`: a client with the flags and the output of redis-cli. The image has no other.
 //!
+//! - [`args`]: the flags
 //! - `session`: the connection, with its database, its login and its redirects
 //! - `render`: replies as text
 //! - `prompt`: commands from a terminal or from the standard input
 //! - `commands`: the help on a command, and the completion by Tab
 //! - `prefix_table`: PREFIX STATS as a table
+//! - `keys`: `--scan`, `--bigkeys`, `--memkeys` and `--hotkeys`
+//! - `pipe`: `--pipe`
+//! - `snapshot`: `--rdb` and `--functions-rdb`
+//! - `sampling`: `--stat` and `--latency`
 
+pub mod args;
 mod commands;
+mod keys;
+mod pipe;
 mod prefix_table;
 mod prompt;
 mod render;
+mod sampling;
 mod session;
+mod snapshot;
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, IsTerminal, Read};
-use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use clap::{Args, value_parser};
 
-use crate::base::file;
+use crate::base::version;
 use crate::cli::args::ServerFlags;
-use crate::cli::console::render::Style;
+use crate::cli::console::args::{ConsoleArgs, OutputFlags};
+use crate::cli::console::keys::{Measure, Scan};
+use crate::cli::console::render::{Printer, Style};
 use crate::cli::console::session::{Session, SessionOptions};
-use crate::client::endpoint::{Endpoint, ServerTarget};
+use crate::cli::console::snapshot::Contents;
+use crate::cli::output::{complain, print, unless_closed};
+use crate::cli::redis_conf::split;
+use crate::cli::startup::Sources;
+use crate::cli::target::Defaults;
 
 /// Longest value that `-x` or `--eval` reads: the default of `proto-max-bulk-len`.
 const INPUT_BYTES_MAX: u64 = 512 << 20;
+/// Keys for each SCAN. With pauses, it is the small number of redis-cli, so that they spare the server as much.
+const SCAN_COUNT: i64 = 1000;
+const PAUSED_SCAN_COUNT: i64 = 10;
 
 /// The name under which the client was called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,193 +55,200 @@ pub enum Manner {
     /// A refused login or an error reply ends it with the exit code 1.
     Larder,
     /// As in redis-cli, they do not. Health checks rely on that, for example with a password that the server does not
-    /// have.
-    RedisCli,
+    /// have. The text is the name.
+    RedisCli(&'static str),
 }
 
-/// The arguments of `larder cli`. The comments on fields are the help texts.
-#[derive(Debug, Args)]
-#[command(args_override_self = true, mut_arg("user", |user| user.short(None)))]
-#[command(
-    after_help = "Some flags of redis-cli have another command here: `larder export` for --rdb, `larder cluster` for\n\
-    --cluster, and `larder top` for --stat, --bigkeys and --hotkeys. For the others, use redis-cli itself."
-)]
-pub struct ConsoleArgs {
-    #[command(flatten)]
-    server: ServerFlags,
-    /// Server as redis://user:password@host:port/database; rediss:// for TLS
-    #[arg(short = 'u', value_name = "URL")]
-    url: Option<String>,
-    /// Database
-    #[arg(short = 'n', value_name = "NUMBER")]
-    database: Option<u64>,
-    /// Follow the redirects of a cluster
-    #[arg(short = 'c')]
-    follows_redirects: bool,
-    /// Use RESP3
-    #[arg(short = '3')]
-    uses_resp3: bool,
-    /// Use RESP2, which is the default
-    #[arg(short = '2', overrides_with = "uses_resp3", hide = true)]
-    uses_resp2: bool,
-    /// Timeout in seconds for connecting and for the login
-    #[arg(short = 't', value_name = "SECONDS", value_parser = parse_seconds)]
-    timeout: Option<Duration>,
-    /// Read the last argument from the standard input
-    #[arg(short = 'x')]
-    reads_last_argument: bool,
-    /// Repeat the command this often; -1 for ever
-    #[arg(short = 'r', value_name = "COUNT", default_value_t = 1, allow_negative_numbers = true)]
-    #[arg(value_parser = value_parser!(i64).range(-1..))]
-    repeat: i64,
-    /// Pause between the repetitions
-    #[arg(short = 'i', value_name = "SECONDS", value_parser = parse_seconds)]
-    interval: Option<Duration>,
-    /// Exit with 1 after an error reply, also under the name redis-cli
-    #[arg(short = 'e')]
-    fails_on_error: bool,
-    /// Print replies without types and quotes [default: if the output is no terminal]
-    #[arg(long)]
-    raw: bool,
-    /// Print replies with types and quotes
-    #[arg(long, overrides_with = "raw")]
-    no_raw: bool,
-    /// List the keys by SCAN
-    #[arg(long)]
-    scan: bool,
-    /// List only the keys that match
-    #[arg(long, value_name = "PATTERN", default_value = "*", requires = "scan")]
-    pattern: String,
-    /// Keys that each SCAN examines
-    #[arg(long, value_name = "COUNT", default_value_t = 1000, requires = "scan")]
-    count: u64,
-    /// Run this Lua script; the arguments are its keys, a comma, and its other arguments
-    #[arg(long, value_name = "FILE", conflicts_with = "scan")]
-    eval: Option<PathBuf>,
-    /// This client does not warn of a password in a flag
-    #[arg(long, hide = true)]
-    no_auth_warning: bool,
-    /// A command with its arguments; without one, commands come from a prompt or from the standard input
-    #[arg(value_name = "COMMAND", trailing_var_arg = true, conflicts_with = "scan")]
-    command: Vec<OsString>,
-}
-
-fn parse_seconds(text: &str) -> anyhow::Result<Duration> {
-    let duration = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    duration.context("expected seconds, such as 0.5")
+impl Manner {
+    /// The line of `--version`. Scripts take the second word for a version of Redis, so it is `redis-version`.
+    ///
+    /// # Errors
+    /// The configuration cannot be read.
+    pub fn version(self, defaults: &Defaults) -> anyhow::Result<String> {
+        Ok(match self {
+            Self::Larder => format!("larder {}\n", version::with_commit()),
+            Self::RedisCli(name) => {
+                let version = Sources::new(None, &defaults.environment).reported_version()?;
+                format!("{name} {version} (Larder)\n")
+            }
+        })
+    }
 }
 
 /// A run of the client.
 #[derive(Debug)]
 pub struct Console {
     options: SessionOptions,
-    args: ConsoleArgs,
-    manner: Manner,
+    args: Box<ConsoleArgs>,
 }
 
 impl Console {
-    /// `target_of` completes the flags by the configuration. The error is one line for the user.
-    pub fn new(
-        mut args: ConsoleArgs,
-        manner: Manner,
-        target_of: impl Fn(&ServerFlags) -> anyhow::Result<ServerTarget>,
-    ) -> anyhow::Result<Self> {
-        if let Some(url) = args.url.take() {
-            args.add_url(&url)?;
+    /// Completes the flags by the configuration. The error is one line for the user.
+    pub fn new(mut args: Box<ConsoleArgs>, manner: Manner, defaults: &Defaults) -> anyhow::Result<Self> {
+        // Scripts often pass these flags always, and `--tls` only if the server has it.
+        if manner != Manner::Larder && !args.server.tls {
+            args.server = ServerFlags {
+                cacert: None,
+                cacertdir: None,
+                cert: None,
+                key: None,
+                sni: None,
+                insecure: false,
+                ..args.server.clone()
+            };
         }
-        let mut target = target_of(&args.server)?;
+        let (mut target, _) = defaults.target(&args.server)?;
         // As in redis-cli, 0 sets no limit of its own.
         target.timeout = args.timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(target.timeout);
-        let is_typed = args.no_raw || !args.raw && io::stdout().is_terminal();
+        let printer = printer(&args.output);
+        let is_json = matches!(printer.style, Style::Json | Style::QuotedJson);
         let options = SessionOptions {
             target,
+            given_password: defaults.given_password(&args.server),
             database: args.database.unwrap_or(0),
-            uses_resp3: args.uses_resp3,
+            name: args.name.clone(),
+            uses_resp3: args.uses_resp3 || is_json && !args.uses_resp2,
             follows_redirects: args.follows_redirects,
-            needs_login: manner == Manner::Larder,
+            manner,
             fails_on_error: args.fails_on_error || manner == Manner::Larder,
-            style: if is_typed { Style::Typed } else { Style::Raw },
-            prints_tables: is_typed && !args.no_raw && manner == Manner::Larder,
+            prints_tables: printer.style == Style::Typed && !args.output.no_raw && manner == Manner::Larder,
+            printer,
         };
-        Ok(Self { options, args, manner })
+        Ok(Self { options, args })
     }
 
-    /// Runs the command, the scan or the prompt. Returns the exit code; the error is one line for the user.
+    /// Runs the mode, the command or the prompt. Returns the exit code; the error is one line for the user.
     pub fn run(self) -> anyhow::Result<u8> {
-        let Self { options, args, manner } = self;
-        let words = args.words();
-        if manner == Manner::Larder
-            && args.eval.is_none()
-            && words.first().is_some_and(|word| commands::is_help(word))
-        {
-            return session::print(commands::help(&words[1..]).as_bytes()).map(|()| 0);
+        let Self { mut options, args } = self;
+        let manner = options.manner;
+        if args.askpass {
+            options.given_password = Some(prompt::ask_password()?);
+            options.target.password = options.given_password.clone();
         }
-        let mut session = Session::open(options)?;
-        let outcome = if args.scan {
-            session.scan(&args.pattern, args.count)
-        } else if args.command.is_empty() && args.eval.is_none() {
-            prompt::run(&mut session)
-        } else {
-            args.run_command(&mut session)
-        };
-        match outcome {
-            // The reader has enough, as `head` does.
-            Err(error) if error.is::<session::OutputClosed>() => Ok(0),
-            other => other.map(|()| u8::from(session.has_failed())),
+        let mut session = Session::new(options);
+        match unless_closed(run(&mut session, &args).map(|()| u8::from(session.has_failed))) {
+            // Scripts look for these lines without the prefix of other errors.
+            Err(error) if manner != Manner::Larder => {
+                complain(&format!("{error:#}"));
+                Ok(1)
+            }
+            outcome => outcome,
         }
     }
 }
 
-impl ConsoleArgs {
-    /// Takes the parts of `-u` that no other flag has set.
-    fn add_url(&mut self, url: &str) -> anyhow::Result<()> {
-        let (target, database) = ServerTarget::from_url(url, Duration::ZERO).context("-u")?;
-        let flags = &mut self.server;
-        flags.tls |= matches!(target.endpoint, Endpoint::Tls(..));
-        if let Endpoint::Tcp(host, port) | Endpoint::Tls(host, port, _) = target.endpoint {
-            flags.host.get_or_insert(host);
-            flags.port.get_or_insert(port);
-        }
-        flags.user.get_or_insert(target.user);
-        if !target.password.is_empty() {
-            flags.password.get_or_insert(target.password);
-        }
-        self.database = self.database.or(database);
-        Ok(())
+fn printer(flags: &OutputFlags) -> Printer {
+    let is_terminal = io::stdout().is_terminal();
+    let styles = [
+        (flags.raw, Style::Raw),
+        (flags.csv, Style::Csv),
+        (flags.json, Style::Json),
+        (flags.quoted_json, Style::QuotedJson),
+        (flags.no_raw || is_terminal, Style::Typed),
+    ];
+    let delimiter = |flag: &Option<OsString>| flag.clone().map_or_else(|| b"\n".to_vec(), OsString::into_vec);
+    Printer {
+        style: styles.into_iter().find(|(is_chosen, _)| *is_chosen).map_or(Style::Raw, |(_, style)| style),
+        element_delimiter: delimiter(&flags.element_delimiter),
+        reply_delimiter: delimiter(&flags.reply_delimiter),
+        shows_pushes: flags.show_pushes.as_ref().map_or(is_terminal, |answer| answer.starts_with(['y', 'Y'])),
+        escapes_controls: is_terminal && !flags.raw,
     }
+}
 
-    /// The command with its arguments.
-    fn words(&self) -> Vec<Vec<u8>> {
-        self.command.iter().cloned().map(OsString::into_vec).collect()
-    }
-
-    fn run_command(self, session: &mut Session) -> anyhow::Result<()> {
-        let mut words = self.words();
-        if let Some(path) = &self.eval {
-            let script = file::read(path, INPUT_BYTES_MAX as usize);
-            let script = script.with_context(|| format!("--eval: cannot read {}", path.display()))?;
-            let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());
-            let arguments = words.get(keys + 1..).unwrap_or_default();
-            words = [&[b"EVAL".to_vec(), script, keys.to_string().into_bytes()], &words[..keys], arguments]
-                .concat();
-        }
-        if self.reads_last_argument {
-            let mut value = Vec::new();
-            let read = io::stdin().take(INPUT_BYTES_MAX + 1).read_to_end(&mut value);
-            if read.context("cannot read the standard input")? as u64 > INPUT_BYTES_MAX {
-                bail!("-x: the input is longer than {INPUT_BYTES_MAX} bytes");
-            }
-            words.push(value);
-        }
-        for round in 0..u64::try_from(self.repeat).unwrap_or(u64::MAX) {
-            if round > 0 {
-                thread::sleep(self.interval.unwrap_or_default());
-            }
-            session.run(&words)?;
-            if session.has_failed() {
-                break;
-            }
-        }
+/// Of several modes, the same one runs as in redis-cli.
+fn run(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> {
+    let modes = &args.modes;
+    let interval = args.interval.filter(|interval| !interval.is_zero());
+    let pattern = modes.pattern.clone().map_or_else(|| b"*".to_vec(), OsString::into_vec);
+    let scan = Scan {
+        pattern: modes.quoted_pattern.as_ref().map_or(Ok(pattern), unquote)?,
+        count: modes.count.unwrap_or(if interval.is_some() { PAUSED_SCAN_COUNT } else { SCAN_COUNT }),
+        pause: interval.unwrap_or_default(),
+    };
+    let options = &session.options;
+    if modes.latency || modes.latency_history {
+        sampling::latency(options, interval, modes.latency_history)
+    } else if let Some(path) = &modes.rdb {
+        snapshot::fetch(options, path, Contents::All)
+    } else if let Some(path) = &modes.functions_rdb {
+        snapshot::fetch(options, path, Contents::Functions)
+    } else if modes.pipe {
+        session.has_failed = pipe::run(options, Duration::from_secs(modes.pipe_timeout))? > 0;
         Ok(())
+    } else if modes.bigkeys {
+        scan.biggest_keys(options, Measure::Elements)
+    } else if modes.memkeys || modes.memkeys_samples.is_some() {
+        scan.biggest_keys(options, Measure::Memory { samples: modes.memkeys_samples })
+    } else if modes.hotkeys {
+        scan.hot_keys(options)
+    } else if modes.stat {
+        sampling::stat(options, interval)
+    } else if modes.scan {
+        scan.list(options)
+    } else if args.command.is_empty() && args.eval.is_none() {
+        prompt::run(session)
+    } else {
+        run_command(session, args)
+    }
+}
+
+fn run_command(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> {
+    let words = command_words(args)?;
+    if commands::is_help(&words[0]) {
+        return print(commands::help(&words[1..]).as_bytes());
+    }
+    for round in 0..u64::try_from(args.repeat).unwrap_or(u64::MAX) {
+        if round > 0 {
+            thread::sleep(args.interval.unwrap_or_default());
+        }
+        session.run(&words)?;
+        if session.has_failed {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The command of the arguments, with the script or the value that the flags add.
+fn command_words(args: &ConsoleArgs) -> anyhow::Result<Vec<Vec<u8>>> {
+    let mut words: Vec<Vec<u8>> = args.command.iter().cloned().map(OsString::into_vec).collect();
+    if let Some(path) = &args.eval {
+        // The file may be a pipe, such as /dev/stdin.
+        let script = File::open(path).and_then(read_value);
+        let script = script.with_context(|| format!("Can't open file '{}'", path.display()))?;
+        let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());
+        let arguments = words.get(keys + 1..).unwrap_or_default();
+        return Ok(
+            [&[b"EVAL".to_vec(), script, keys.to_string().into_bytes()], &words[..keys], arguments].concat()
+        );
+    }
+    if args.quoted_input {
+        words = args.command.iter().map(unquote).collect::<anyhow::Result<_>>()?;
+    }
+    let input = || read_value(io::stdin()).context("cannot read the standard input");
+    if args.reads_last_argument {
+        words.push(input()?);
+    } else if let Some(tag) = &args.input_tag {
+        let tagged = words.iter_mut().find(|word| *word == tag.as_bytes());
+        let tagged = tagged.context("-X: no argument of the command is this tag")?;
+        *tagged = input()?;
+    }
+    Ok(words)
+}
+
+fn read_value(source: impl Read) -> io::Result<Vec<u8>> {
+    let mut value = Vec::new();
+    if source.take(INPUT_BYTES_MAX + 1).read_to_end(&mut value)? as u64 > INPUT_BYTES_MAX {
+        return Err(io::Error::other(format!("longer than {INPUT_BYTES_MAX} bytes")));
+    }
+    Ok(value)
+}
+
+/// Reads one word with the quotes and escapes of the prompt.
+fn unquote(word: &OsString) -> anyhow::Result<Vec<u8>> {
+    match split(word.as_bytes()).as_deref() {
+        Ok([word]) => Ok(word.clone()),
+        _ => bail!("Invalid quoted string"),
     }
 }

@@ -1,17 +1,19 @@
 //! The connection of `larder cli`. A new connection gets the login, the protocol and the database of the last one.
 
-use std::io::{self, Write};
+use std::io;
+use std::slice;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use redis_protocol::resp2::types::OwnedFrame;
+use anyhow::bail;
 
+use crate::cli::console::Manner;
 use crate::cli::console::prefix_table;
-use crate::cli::console::render::{self, Style};
+use crate::cli::console::render::{self, Printer, Style};
+use crate::cli::output::{complain, escape_controls, print};
 use crate::cli::target::address_flags;
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
-use crate::resp::reply_framing::split_elements;
+use crate::client::topology::Topology;
 
 /// A blocking command or a subscription may wait for any time. Sockets need some limit, so this is a year.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -20,60 +22,62 @@ const REDIRECTS_MAX: usize = 16;
 /// The arguments of `HELLO 3 AUTH user password`. No other command that changes the session has more.
 const HELLO_WORDS: usize = 4;
 
-/// The reader of the standard output has ended.
+/// The server cannot be reached. The text is that of redis-cli, because scripts that wait for a server look for it.
 #[derive(Debug, thiserror::Error)]
-#[error("the output is closed")]
-pub(super) struct OutputClosed;
+#[error("Could not connect to Redis at {address}: {reason}")]
+pub(super) struct Unreachable {
+    address: String,
+    reason: String,
+}
 
 /// The settings of a session. Commands such as SELECT and AUTH change them.
 #[derive(Debug)]
 pub(super) struct SessionOptions {
     pub target: ServerTarget,
+    /// The password for another server that the user names. It is never that of the local server's configuration.
+    pub given_password: Option<String>,
     pub database: u64,
+    /// For CLIENT SETNAME.
+    pub name: Option<String>,
     pub uses_resp3: bool,
     pub follows_redirects: bool,
-    /// Whether a refused login ends the program. Otherwise the session goes on without one.
-    pub needs_login: bool,
+    pub manner: Manner,
     /// Whether an error reply goes to the standard error, and decides the exit code.
     pub fails_on_error: bool,
-    pub style: Style,
+    pub printer: Printer,
     /// Whether PREFIX STATS is printed as a table.
     pub prints_tables: bool,
 }
 
 pub(super) struct Session {
     pub options: SessionOptions,
-    /// `None` after a failure.
+    /// Whether an error reply has decided the exit code.
+    pub has_failed: bool,
+    /// `None` at first, and after a failure.
     connection: Option<ServerConnection>,
+    /// Whether the server has refused the connection's SELECT for want of a login.
+    lacks_database: bool,
     is_in_transaction: bool,
-    has_failed: bool,
-}
-
-/// Writes to the standard output at once.
-pub(super) fn print(bytes: &[u8]) -> anyhow::Result<()> {
-    let mut output = io::stdout();
-    match output.write_all(bytes).and_then(|()| output.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(OutputClosed.into()),
-        written => written.context("cannot print"),
-    }
-}
-
-/// Writes a line to the standard error.
-pub(super) fn complain(line: &str) {
-    // There is no other place to report a failure.
-    let _ = writeln!(io::stderr(), "{line}");
 }
 
 impl Session {
-    /// Connects. The error is one line for the user, as for all methods.
-    pub fn open(options: SessionOptions) -> anyhow::Result<Self> {
-        let connection = Some(connect(&options)?);
-        Ok(Self { options, connection, is_in_transaction: false, has_failed: false })
+    /// A session that connects at its first command.
+    pub fn new(options: SessionOptions) -> Self {
+        Self { options, has_failed: false, connection: None, lacks_database: false, is_in_transaction: false }
     }
 
-    /// Whether an error reply has decided the exit code.
-    pub fn has_failed(&self) -> bool {
-        self.has_failed
+    /// Connects, unless there is a connection. The error is one line for the user, as for all methods.
+    pub fn connect(&mut self) -> anyhow::Result<()> {
+        self.with_connection(|_, _| Ok(()))
+    }
+
+    /// Leaves the server for another one.
+    pub fn connect_to(&mut self, host: &str, port: u16) -> anyhow::Result<()> {
+        let password = self.options.given_password.clone();
+        self.options.target = ServerTarget { password, ..self.options.target.at(host, port) };
+        self.connection = None;
+        self.is_in_transaction = false;
+        self.connect()
     }
 
     /// The text before the cursor, such as `127.0.0.1:6379[2](TX)> `.
@@ -84,15 +88,18 @@ impl Session {
         let database = Some(self.options.database).filter(|number| *number != 0);
         let database = database.map(|number| format!("[{number}]")).unwrap_or_default();
         let transaction = if self.is_in_transaction { "(TX)" } else { "" };
-        format!("{}{database}{transaction}> ", self.options.target.endpoint)
+        // After a redirect, the host is a text of the server.
+        let address = escape_controls(self.options.target.endpoint.to_string().as_bytes());
+        format!("{address}{database}{transaction}> ")
     }
 
     /// Sends a command, and prints its reply. After SUBSCRIBE or MONITOR, it prints messages until the connection ends.
     pub fn run(&mut self, words: &[Vec<u8>]) -> anyhow::Result<()> {
         let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
+        self.connect()?;
         let reply = match self.call(words, &name) {
             // The server answers by closing the connection.
-            Err(_) if name == "shutdown" && connect(&self.options).is_err() => return Ok(()),
+            Err(_) if name == "shutdown" && self.options.connect_for_commands().is_err() => return Ok(()),
             reply => reply?,
         };
         if let Some(text) = render::error_text(&reply).filter(|_| self.options.fails_on_error) {
@@ -105,13 +112,17 @@ impl Session {
         {
             return print(table.as_bytes());
         }
-        print(&render::reply(&reply, self.options.style, words))?;
+        self.options.printer.reply(&reply, words)?;
         if render::error_text(&reply).is_some() {
             // A failed EXEC ends the transaction, too.
             self.is_in_transaction &= name != "exec";
             return Ok(());
         }
         self.remember(&name, &words[1..]);
+        // The next command then connects with this login, and selects the database.
+        if self.lacks_database && ["auth", "hello"].contains(&name.as_str()) {
+            self.connection = None;
+        }
         let further_replies = match name.as_str() {
             _ if self.is_in_transaction => 0,
             "subscribe" | "psubscribe" | "ssubscribe" | "monitor" => usize::MAX,
@@ -120,54 +131,28 @@ impl Session {
             _ => 0,
         };
         for _ in 0..further_replies {
-            let message = self.with_connection(|connection| Ok(connection.encoded_reply()?.to_vec()))?;
-            print(&render::reply(&message, self.options.style, words))?;
+            self.with_connection(|connection, printer| printer.reply(connection.encoded_reply()?, words))?;
         }
         Ok(())
     }
 
-    /// Prints the keys that match a pattern. Each SCAN examines about `count` keys.
-    pub fn scan(&mut self, pattern: &str, count: u64) -> anyhow::Result<()> {
-        let count = count.to_string();
-        let mut cursor = b"0".to_vec();
-        loop {
-            let words = [b"SCAN", &cursor[..], b"MATCH", pattern.as_bytes(), b"COUNT", count.as_bytes()];
-            let reply = self.call(&words.map(<[u8]>::to_vec), "scan")?;
-            if let Some(text) = render::error_text(&reply) {
-                bail!(text);
-            }
-            let parts = split_elements(&reply).unwrap_or_default();
-            let [next, keys] = parts[..] else { bail!("unexpected reply to SCAN") };
-            let mut lines = Vec::new();
-            for key in split_elements(keys).unwrap_or_default() {
-                lines.extend(render::reply(key, self.options.style, &[]));
-            }
-            print(&lines)?;
-            cursor = render::contents(next).to_vec();
-            if cursor == b"0" {
-                return Ok(());
-            }
-        }
-    }
-
     /// Returns the reply to a command, from the node that has its key if redirects are followed.
     fn call(&mut self, words: &[Vec<u8>], name: &str) -> anyhow::Result<Vec<u8>> {
-        let style = self.options.style;
         // In RESP3, these commands have push messages in place of a reply.
         let ends_at_push = name.ends_with("subscribe") && !self.is_in_transaction;
         for _ in 0..REDIRECTS_MAX {
-            let reply = self.with_connection(|connection| {
+            let reply = self.with_connection(|connection, printer| {
                 connection.send_command(words)?;
                 loop {
                     let reply = connection.encoded_reply()?;
                     if reply[0] != b'>' || ends_at_push {
                         return Ok(reply.to_vec());
                     }
-                    print(&render::reply(reply, style, &[]))?;
+                    printer.push(reply)?;
                 }
             })?;
             // The rest of a transaction must not run outside of it, on a new connection.
-            if !self.options.follows_redirects || self.is_in_transaction || !self.follow(&reply)? {
+            if !self.options.follows_redirects || self.is_in_transaction || !self.follow(&reply, name)? {
                 return Ok(reply);
             }
         }
@@ -178,20 +163,31 @@ impl Session {
     }
 
     /// Connects to the node that a reply names. Returns whether the reply is such a redirect.
-    fn follow(&mut self, reply: &[u8]) -> anyhow::Result<bool> {
+    fn follow(&mut self, reply: &[u8], name: &str) -> anyhow::Result<bool> {
         let text = render::error_text(reply).unwrap_or_default();
         let words: Vec<&str> = text.split(' ').collect();
         let [kind @ ("MOVED" | "ASK"), slot, address] = words[..] else { return Ok(false) };
         let Some((host, Ok(port))) = address.rsplit_once(':').map(|(host, port)| (host, port.parse())) else {
             return Ok(false);
         };
-        self.options.target = self.options.target.at(host, port);
+        let next = self.options.target.at(host, port);
+        // A script can make up any error, and so could have the password sent to a host of its author.
+        if (name.starts_with("eval") || name.starts_with("fcall")) && next.auth_command().is_some() {
+            let topology = Topology::discover(slice::from_ref(&self.options.target));
+            if !topology.is_ok_and(|topology| topology.primaries.contains(&next)) {
+                complain(&format!(
+                    "The redirect is not followed, because CLUSTER SLOTS does not list {address}"
+                ));
+                return Ok(false);
+            }
+        }
+        self.options.target = next;
         self.connection = None;
-        if self.options.style == Style::Typed {
+        if self.options.printer.style == Style::Typed {
             print(format!("-> Redirected to slot [{slot}] located at {address}\n").as_bytes())?;
         }
         if kind == "ASK" {
-            self.with_connection(|connection| connection.call_status(&["ASKING"]))?;
+            self.with_connection(|connection, _| connection.call_status(&["ASKING"]))?;
         }
         Ok(true)
     }
@@ -199,10 +195,17 @@ impl Session {
     /// Runs `work` on the connection, which is opened first if the last one has failed.
     fn with_connection<T>(
         &mut self,
-        work: impl FnOnce(&mut ServerConnection) -> anyhow::Result<T>,
+        work: impl FnOnce(&mut ServerConnection, &Printer) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let mut connection = self.connection.take().map_or_else(|| connect(&self.options), Ok)?;
-        let outcome = work(&mut connection);
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let (connection, has_database) = self.options.connect_for_commands()?;
+                self.lacks_database = !has_database;
+                connection
+            }
+        };
+        let outcome = work(&mut connection, &self.options.printer);
         match outcome {
             Ok(_) => self.connection = Some(connection),
             Err(_) => self.is_in_transaction = false,
@@ -237,33 +240,59 @@ impl Session {
             }
             ("auth", [user @ .., password]) => {
                 options.target.user = user.concat();
-                options.target.password = password.clone();
+                options.target.password = Some(password.clone());
             }
             _ => {}
         }
     }
 }
 
-fn connect(options: &SessionOptions) -> anyhow::Result<ServerConnection> {
-    let mut connection = ServerConnection::open_without_login(&options.target)?;
-    if let Some(words) = options.target.auth_command() {
-        connection.send_command(&words)?;
-        match connection.reply()? {
-            OwnedFrame::Error(why) if options.needs_login => bail!("AUTH failed: {why}"),
-            OwnedFrame::Error(why) => complain(&format!("AUTH failed: {why}")),
-            _ => {}
+impl SessionOptions {
+    /// A connection for a mode such as `--scan`. As in redis-cli, a refused login ends a mode under each name. The modes
+    /// print no replies, so they use RESP2.
+    pub fn connect_for_mode(&self) -> anyhow::Result<ServerConnection> {
+        Ok(self.connect(true, false)?.0)
+    }
+
+    fn connect_for_commands(&self) -> anyhow::Result<(ServerConnection, bool)> {
+        self.connect(self.manner == Manner::Larder, self.uses_resp3)
+    }
+
+    /// Connects and prepares the connection. Unless it `is_strict`, a step that the server refuses is only reported.
+    /// Also returns whether the database is selected.
+    fn connect(&self, is_strict: bool, uses_resp3: bool) -> anyhow::Result<(ServerConnection, bool)> {
+        let opened = ServerConnection::open_without_login(&self.target);
+        let mut connection = opened.map_err(|error| self.connection_error(error))?;
+        let mut step = |label: &str, words: &[&str]| {
+            connection.send_command(words)?;
+            let Some(why) = render::error_text(connection.encoded_reply()?) else { return Ok(true) };
+            // redis-cli would run a command for another database in database 0. Without a login, no command runs.
+            if is_strict || words[0] == "SELECT" && !why.starts_with("NOAUTH") {
+                bail!("{label} failed: {why}");
+            }
+            complain(&format!("{label} failed: {why}"));
+            Ok(false)
+        };
+        if let Some(words) = self.target.auth_command() {
+            step("AUTH", &words)?;
         }
-    }
-    if options.database != 0 {
-        let number = options.database.to_string();
-        connection.call_status(&["SELECT", &number]).with_context(|| format!("SELECT {number} failed"))?;
-    }
-    if options.uses_resp3 {
-        connection.send_command(&["HELLO", "3"])?;
-        if let Some(why) = render::error_text(connection.encoded_reply()?) {
-            bail!("HELLO 3 failed: {why}");
+        let number = self.database.to_string();
+        let has_database = self.database == 0 || step(&format!("SELECT {number}"), &["SELECT", &number])?;
+        if uses_resp3 {
+            step("HELLO 3", &["HELLO", "3"])?;
         }
+        if let Some(name) = &self.name {
+            step("CLIENT SETNAME", &["CLIENT", "SETNAME", name])?;
+        }
+        connection.limit_reads(REPLY_TIMEOUT)?;
+        Ok((connection, has_database))
     }
-    connection.limit_reads(REPLY_TIMEOUT)?;
-    Ok(connection)
+
+    /// Under the name of redis-cli, a failure of the network becomes [`Unreachable`].
+    fn connection_error(&self, error: anyhow::Error) -> anyhow::Error {
+        let cause = error.downcast_ref::<io::Error>().filter(|_| self.manner != Manner::Larder);
+        let Some(cause) = cause.map(io::Error::to_string) else { return error };
+        let reason = cause.split(" (os error").next().unwrap_or_default().to_owned();
+        Unreachable { address: self.target.endpoint.to_string(), reason }.into()
+    }
 }

@@ -63,6 +63,9 @@ pub struct ImportArgs {
     /// A final /N copies only database N, into database 0
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<String>,
+    /// Certificate of the CA of a rediss:// source; "" for those of the system [default: tls-ca-cert-file]
+    #[arg(long, value_name = "FILE")]
+    source_cacert: Option<String>,
     /// Cut over as soon as the target has caught up, without waiting for Enter
     #[arg(long)]
     cut_over: bool,
@@ -91,12 +94,14 @@ impl Transfer {
             }
             return Ok(Self::ImportFile(path.into()));
         }
+        let mut config = config.clone();
+        config.tls_ca_cert_file = args.source_cacert.clone().unwrap_or(config.tls_ca_cert_file);
         let mut seeds = Vec::new();
         let mut only_db = None;
         for url in &args.sources {
             let (mut seed, db) = ServerTarget::from_url(url, STEP_TIMEOUT).context("import")?;
             if let Endpoint::Tls(_, _, files) = &mut seed.endpoint {
-                *files = Some(TlsFiles::read(config)?.into());
+                *files = Some(TlsFiles::read(&config)?.into());
             }
             if only_db.is_some() && db.is_some() && only_db != db {
                 bail!("import: the sources name different databases; import one after the other");

@@ -1,14 +1,13 @@
 //! `larder events`: prints the events of a server or of its cluster, and with `--follow` each new one.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::Args;
 
 use crate::base::text::time_of_day;
+use crate::cli::output::{complain, print};
 use crate::cli::watch::ask;
 use crate::client::endpoint::ServerTarget;
 use crate::hub::events::Event;
@@ -29,12 +28,12 @@ pub struct EventsArgs {
     pub json: bool,
 }
 
-/// Prints events until the last one, or with `--follow` until the reader of the output has gone. `notify` gets a line
-/// when the server stops answering, and when it answers again.
+/// Prints events until the last one, or with `--follow` until the reader of the output has gone. The standard error gets
+/// a line when the server stops answering, and when it answers again.
 ///
 /// # Errors
 /// The first request fails, or the output cannot be written. The text is one line for the user.
-pub fn run(target: &ServerTarget, args: EventsArgs, notify: &dyn Fn(&str)) -> anyhow::Result<()> {
+pub fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()> {
     let mut connection = None;
     let mut events = ask(target, &mut connection)?.events;
     let mut printed = PrintedEvents::default();
@@ -43,10 +42,7 @@ pub fn run(target: &ServerTarget, args: EventsArgs, notify: &dyn Fn(&str)) -> an
         for event in printed.keep_new(events) {
             text += &if args.json { serde_json::to_string(&event)? + "\n" } else { line(&event) };
         }
-        match io::stdout().write_all(text.as_bytes()) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-            written => written.context("cannot print")?,
-        }
+        print(text.as_bytes())?;
         if !args.follow {
             return Ok(());
         }
@@ -54,12 +50,12 @@ pub fn run(target: &ServerTarget, args: EventsArgs, notify: &dyn Fn(&str)) -> an
         let had_answered = connection.is_some();
         events = ask(target, &mut connection).map(|overview| overview.events).unwrap_or_else(|why| {
             if had_answered {
-                notify(&format!("{why:#}; trying again each second"));
+                complain(&format!("{why:#}; trying again each second"));
             }
             Vec::new()
         });
         if !had_answered && connection.is_some() {
-            notify("the server answers again");
+            complain("the server answers again");
         }
     }
 }

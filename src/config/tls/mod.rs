@@ -6,7 +6,7 @@
 pub mod advice;
 mod clients;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
@@ -159,8 +159,18 @@ pub struct TlsFiles {
     authorities: PemFile,
     client_auth: ClientAuth,
     versions: TlsVersions,
-    /// Whether connections to other servers skip the check of their certificates, as `--insecure` asks.
+    pub overrides: TlsOverrides,
+}
+
+/// The settings for connections to other servers that only the flags of a subcommand have.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct TlsOverrides {
+    /// Whether the server's certificate is not checked, as `--insecure` asks.
     pub trusts_any_server: bool,
+    /// The folder of `--cacertdir`, with further CAs.
+    pub authority_dir: Option<PathBuf>,
+    /// The name of `--sni`, which replaces the host in the handshake.
+    pub server_name: Option<String>,
 }
 
 impl std::fmt::Debug for TlsFiles {
@@ -242,7 +252,7 @@ impl TlsFiles {
             authorities: PemFile::read("tls-ca-cert-file", &config.tls_ca_cert_file)?,
             client_auth: config.tls_auth_clients,
             versions: config.tls_protocols,
-            trusts_any_server: false,
+            overrides: TlsOverrides::default(),
         })
     }
 

@@ -47,7 +47,7 @@ impl Port {
         ServerTarget {
             endpoint: Endpoint::Tcp(Ipv4Addr::LOCALHOST.to_string(), self.number),
             user: String::new(),
-            password: String::new(),
+            password: None,
             timeout: Duration::from_secs(STEP_SECONDS),
         }
     }

@@ -39,7 +39,7 @@ pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
             false => Endpoint::Tcp(link.host.clone(), link.port),
         };
         let user = config.masteruser.clone();
-        let password = config.masterauth.expose().to_owned();
+        let password = Some(config.masterauth.expose().to_owned()).filter(|password| !password.is_empty());
         Ok(ServerTarget { endpoint, user, password, timeout: STEP_TIMEOUT })
     };
     let endpoint = format!("{}:{}", link.host, link.port);

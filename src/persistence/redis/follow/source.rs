@@ -2,7 +2,7 @@
 //!
 //! The source is untrusted. A value or a command may have [`ITEM_MAX_BYTES`], and only one is held at a time.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ const POLL: Duration = Duration::from_millis(50);
 /// Polls without a byte after which the source counts as lost: `repl-timeout` of Redis.
 const SILENT_POLLS_MAX: u32 = 1200;
 const LINE_MAX_BYTES: usize = 1024;
+const COPY_BYTES: usize = 64 * 1024;
 /// Length of the mark after a snapshot without a length.
 const END_MARK_BYTES: u64 = 40;
 
@@ -57,6 +58,11 @@ impl<'a> ReplicationLink<'a> {
         }
         let _ = connection.call_status(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
         let _ = connection.call_status(&["REPLCONF", "version", "9.0.0"]);
+        Self::over(connection, is_cancelled)
+    }
+
+    /// Uses a connection that has logged in, and has sent its REPLCONF options.
+    pub fn over(connection: ServerConnection, is_cancelled: &'a AtomicBool) -> anyhow::Result<Self> {
         connection.limit_reads(POLL)?;
         Ok(Self { connection, is_cancelled, silent_polls: 0 })
     }
@@ -80,8 +86,10 @@ impl<'a> ReplicationLink<'a> {
 
     /// Asks for a snapshot without later changes.
     pub fn request_snapshot(&mut self) -> anyhow::Result<()> {
-        self.connection.send(b"REPLCONF rdb-only 1\r\nSYNC\r\n")?;
-        self.line().map(drop)
+        // Redis refuses SYNC while a reply is unsent.
+        self.connection.send_command(&["REPLCONF", "rdb-only", "1"])?;
+        self.line()?;
+        self.connection.send_command(&["SYNC"])
     }
 
     /// Passes the batches of the snapshot that comes next to `visit`. An error of `visit` is returned as the inner one.
@@ -89,10 +97,7 @@ impl<'a> ReplicationLink<'a> {
         &mut self,
         mut visit: impl FnMut(&Batch) -> anyhow::Result<()>,
     ) -> anyhow::Result<anyhow::Result<()>> {
-        let line = self.line()?;
-        let length = line
-            .strip_prefix('$')
-            .with_context(|| format!("the source sends no snapshot: {}", line.escape_default()))?;
+        let length = self.snapshot_header()?;
         let unreadable = "cannot read the snapshot";
         let mut reader = BatchReader::open(&mut *self, ITEM_MAX_BYTES).context(unreadable)?;
         while let Some(batch) = reader.next_batch().context(unreadable)? {
@@ -106,6 +111,35 @@ impl<'a> ReplicationLink<'a> {
         let rest = length.parse::<u64>().map_or(END_MARK_BYTES, |length| length.saturating_sub(position));
         io::copy(&mut self.take(rest), &mut io::sink()).context(unreadable)?;
         Ok(Ok(()))
+    }
+
+    /// Copies the snapshot of [`Self::request_snapshot`] without decoding it, and returns its size.
+    pub fn copy_snapshot(&mut self, sink: &mut impl Write) -> anyhow::Result<u64> {
+        let header = self.snapshot_header()?;
+        let Some(mark) = header.strip_prefix("EOF:") else {
+            let length = header.parse().map_err(|_| anyhow!("the snapshot has an invalid length"))?;
+            return Ok(io::copy(&mut self.take(length), sink)?);
+        };
+        let mut buffer = vec![0; COPY_BYTES];
+        let mut held = 0;
+        let mut copied = 0;
+        while buffer[..held] != *mark.as_bytes() {
+            held += self.read(&mut buffer[held..])?;
+            // The last bytes stay, because they may be the mark.
+            let ready = held.saturating_sub(mark.len());
+            sink.write_all(&buffer[..ready])?;
+            buffer.copy_within(ready..held, 0);
+            held -= ready;
+            copied += ready as u64;
+        }
+        Ok(copied)
+    }
+
+    /// Reads the line before a snapshot: its length, or `EOF:` and the mark at its end.
+    fn snapshot_header(&mut self) -> anyhow::Result<String> {
+        let line = self.line()?;
+        let header = line.strip_prefix('$').map(str::to_owned);
+        header.with_context(|| format!("the source sends no snapshot: {}", line.escape_default()))
     }
 
     /// Reads a line. The source sends empty ones while it prepares a snapshot.
