@@ -5,5 +5,6 @@ set -e
 
 # The server is the oldest process with one of its names.
 server=$(pidof larder redis-server valkey-server | tr ' ' '\n' | sort -n | head -n 1)
+[ -n "$server" ] || exit 1
 # shellcheck disable=SC2016
-xargs -0 sh -c 'exec "$@" --healthcheck' sh <"/proc/${server:?the server does not run}/cmdline"
+xargs -0 sh -c 'exec "$@" --healthcheck' sh <"/proc/$server/cmdline" || exit 1

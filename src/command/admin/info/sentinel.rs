@@ -1,6 +1,6 @@
 //! INFO on the Sentinel port. It needs no permission, so it has nothing about the keys and the clients of other ports.
 
-use crate::base::version::{LARDER_VERSION, REDIS_VERSION};
+use crate::base::version::LARDER_VERSION;
 use crate::command::admin::info::sections::zeros;
 use crate::command::admin::info::{InfoContext, InfoSection, InfoText, SectionVisibility};
 use crate::command::cluster::sentinel::{knows_master, other_sentinels};
@@ -20,7 +20,7 @@ pub(super) const SECTIONS: &[InfoSection] = &[
 fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let uptime_seconds = context.cx.now_ms.saturating_sub(hub.process.started_ms) / 1000;
-    text.field("redis_version", REDIS_VERSION);
+    text.field("redis_version", context.cx.worker.config().redis_version);
     text.field("larder_version", LARDER_VERSION);
     text.field("redis_mode", "sentinel");
     text.field("run_id", &hub.process.run_id);

@@ -25,7 +25,7 @@ const SCANNED_KEYS: usize = 1024;
 /// The files are the operator's own, so the hash function need not be secret.
 const SEED: u64 = 1;
 
-/// The digest of the keys and functions that result from the files. The server must be empty, and is so afterwards.
+/// The digest of the keys and functions that result from the files. The server must be new, and has no keys afterwards.
 ///
 /// # Errors
 /// A file is unreadable or damaged, or has a command that fails here.
@@ -33,11 +33,10 @@ pub fn digest(hub: &Arc<Hub>, paths: &[PathBuf]) -> anyhow::Result<u64> {
     for path in paths {
         apply(hub, path).with_context(|| path.display().to_string())?;
     }
-    let mut sum = digest_of_keys(hub);
+    let mut sum = take_keys(hub);
     for library in hub.scripting.functions.current().iter() {
         sum = sum.wrapping_add(of_bytes(SEED, 0, &library.source));
     }
-    ImportClient::new(Arc::clone(hub)).run(0, OwnedArgs::from_slices(&["FLUSHALL", "SYNC"]).as_args());
     Ok(sum)
 }
 
@@ -84,7 +83,8 @@ fn run(client: &mut ImportClient, commands: &[(u64, OwnedArgs)]) -> anyhow::Resu
     Ok(())
 }
 
-fn digest_of_keys(hub: &Hub) -> u64 {
+/// Removes all keys, so that their memory is free for the next load. Returns their digest.
+fn take_keys(hub: &Hub) -> u64 {
     let now_ms = hub.clock.wall_ms();
     let mut sum = 0u64;
     for shard in 0..hub.keyspace.shards() {
@@ -103,6 +103,7 @@ fn digest_of_keys(hub: &Hub) -> u64 {
                     sum = sum.wrapping_add(of_bytes(key, value, &expires_at_ms.to_le_bytes()));
                 }
             }
+            drop(shard.take_db(number));
         }
     }
     sum
