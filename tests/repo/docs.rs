@@ -31,6 +31,7 @@ const NO_PARAMETERS: &[&str] = &[
     "allkeys-lru",
     "argv-mem",
     "multi-mem",
+    "no-writes",
     "redis-benchmark",
     "redis-cli",
     "redis-sentinel",
