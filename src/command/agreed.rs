@@ -3,7 +3,11 @@
 //!
 //! A command derives its change from the settings of this node, proposes it, and is retried until the outcome is known.
 //! If another change came first, the command derives its own again. It replies when all reachable nodes have the result.
+//!
+//! Each kind has a budget of its own, so the libraries of an application cannot keep an operator from changing users. The
+//! compare-and-set on the kind makes the check at this node exact.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use crate::cluster::slot_table::ChangeError;
@@ -22,6 +26,18 @@ pub const PARAMETERS: &str = "parameters";
 /// The kind of the rules of PREFIX SET: their options, by prefix and database.
 pub const RULES: &str = "rules";
 
+/// Budgets for the names and values of each kind.
+const USERS_BYTES: usize = 120 * 1024;
+const LIBRARIES_BYTES: usize = 384 * 1024;
+const RULES_BYTES: usize = 64 * 1024;
+const PARAMETERS_BYTES: usize = 8 * 1024;
+/// Room beyond the budget of the users that only [`revoke`] uses. A rule that removes a permission needs bytes, too.
+const REVOCATIONS_BYTES: usize = 64 * 1024;
+
+const _: () = assert!(
+    USERS_BYTES + REVOCATIONS_BYTES + LIBRARIES_BYTES + RULES_BYTES + PARAMETERS_BYTES <= SETTINGS_MAX_BYTES
+);
+
 /// New values by name; `None` removes one.
 pub type Entries = Vec<(String, Option<Arc<[u8]>>)>;
 
@@ -35,6 +51,32 @@ pub fn change(
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
 ) -> Result<Option<usize>, Error> {
+    let budget_bytes = match kind {
+        USERS => USERS_BYTES,
+        LIBRARIES => LIBRARIES_BYTES,
+        RULES => RULES_BYTES,
+        _ => PARAMETERS_BYTES,
+    };
+    change_within(cx, kind, budget_bytes, plan)
+}
+
+/// As [`change`], for a change of users that grants no permission. It fits also if the users have filled their budget.
+///
+/// # Errors
+/// As [`change`].
+pub fn revoke(
+    cx: &mut Cx<'_>,
+    plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
+) -> Result<Option<usize>, Error> {
+    change_within(cx, USERS, USERS_BYTES + REVOCATIONS_BYTES, plan)
+}
+
+fn change_within(
+    cx: &mut Cx<'_>,
+    kind: &str,
+    budget_bytes: usize,
+    plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
+) -> Result<Option<usize>, Error> {
     if cx.data.keeps_locks {
         return Err(Error::err(format_args!("{kind} of a cluster cannot change inside a transaction")));
     }
@@ -43,12 +85,12 @@ pub fn change(
             Some(Ok(())) => return Ok(Some(proposal.entries)),
             // Another change came first, so the next plan starts from its result.
             Some(Err(AdminError::Rejected(ChangeError::Outdated))) => {}
-            Some(Err(error)) => return Err(refusal(kind, &error)),
+            Some(Err(error)) => return Err(refusal(kind, error)),
             None => cx.session.login.proposal = Some(proposal),
         }
     } else if cx.session.pending_remote_view() == 0 {
         // The requests that a gateway has forwarded before this one have run with the old settings by now.
-        cx.session.login.proposal = Some(Box::new(propose(cx, kind, plan)?));
+        cx.session.login.proposal = Some(Box::new(propose(cx, kind, budget_bytes, plan)?));
     }
     cx.must_retry = true;
     Ok(None)
@@ -57,6 +99,7 @@ pub fn change(
 fn propose(
     cx: &mut Cx<'_>,
     kind: &str,
+    budget_bytes: usize,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
 ) -> Result<Proposal, Error> {
     // Settings are installed before their table, so the plan sees those of this table or of a later one.
@@ -70,7 +113,13 @@ fn propose(
     // Without entries, the leader still checks that the plan has seen the latest settings.
     entries.retain(|(name, value)| present.entries.get(name) != value.as_ref());
     let changes = SettingChanges { kind: kind.to_owned(), entries, known: present.version };
-    view.table.changed_settings(&changes).map_err(|error| refusal(kind, &AdminError::Rejected(error)))?;
+    // A change that frees bytes always fits.
+    if view.table.changed_settings(&changes).bytes() > budget_bytes.max(present.bytes()) {
+        return Err(refusal(
+            kind,
+            format_args!("they must not exceed {} KiB; remove some first", budget_bytes / 1024),
+        ));
+    }
     let outcome = cx.hub.cluster.request(AdminRequest::SetSettings(Arc::new(changes))).map_err(Error::err)?;
     Ok(Proposal {
         outcome: AdminOutcome(outcome),
@@ -80,15 +129,6 @@ fn propose(
     })
 }
 
-fn refusal(kind: &str, error: &AdminError) -> Error {
-    let why = match error {
-        AdminError::Rejected(ChangeError::SettingsTooLarge) => {
-            format!(
-                "users, function libraries and prefix rules together must not exceed {} KiB",
-                SETTINGS_MAX_BYTES / 1024
-            )
-        }
-        error => error.to_string(),
-    };
+fn refusal(kind: &str, why: impl Display) -> Error {
     Error::err(format_args!("cannot change the {kind} of the cluster: {why}"))
 }

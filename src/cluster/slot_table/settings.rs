@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, SlotTable};
 
-/// Names and values of all kinds. Each version of the table carries them to each node, in one message.
+/// Names and values of all kinds. Each version of the table carries them to each node, in one message. The
+/// commands divide this room among the kinds.
 pub const SETTINGS_MAX_BYTES: usize = 640 * 1024;
 
 /// The settings of one kind, such as the ACL users.
@@ -20,6 +21,13 @@ pub struct AgreedSettings {
     pub version: u64,
     /// Values by name. All versions of the table share them.
     pub entries: BTreeMap<String, Arc<[u8]>>,
+}
+
+impl AgreedSettings {
+    /// Size of the names and values.
+    pub fn bytes(&self) -> usize {
+        self.entries.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
 }
 
 /// A compare-and-set update of some settings of one kind.
@@ -40,10 +48,7 @@ impl SlotTable {
     }
 
     /// The settings of a kind after a change, without a check of its version.
-    ///
-    /// # Errors
-    /// They would be too large.
-    pub fn changed_settings(&self, changes: &SettingChanges) -> Result<AgreedSettings, ChangeError> {
+    pub fn changed_settings(&self, changes: &SettingChanges) -> AgreedSettings {
         let mut changed = self.settings_of(&changes.kind).clone();
         for (name, value) in &changes.entries {
             match value {
@@ -51,18 +56,17 @@ impl SlotTable {
                 None => changed.entries.remove(name),
             };
         }
-        let others = self.settings.iter().filter(|(kind, _)| **kind != changes.kind).map(|(_, other)| other);
-        let entries = others.chain([&changed]).flat_map(|settings| &settings.entries);
-        if entries.map(|(name, value)| name.len() + value.len()).sum::<usize>() > SETTINGS_MAX_BYTES {
-            return Err(ChangeError::SettingsTooLarge);
-        }
-        Ok(changed)
+        changed
     }
 
     /// Executes [`SetSettings`](super::TableChange::SetSettings).
     pub(super) fn set_settings(&mut self, changes: &SettingChanges) -> Result<(), ChangeError> {
         let present = self.settings_of(&changes.kind);
-        let changed = self.changed_settings(changes)?;
+        let changed = self.changed_settings(changes);
+        let others = self.settings.iter().filter(|(kind, _)| **kind != changes.kind);
+        if changed.bytes() + others.map(|(_, other)| other.bytes()).sum::<usize>() > SETTINGS_MAX_BYTES {
+            return Err(ChangeError::SettingsTooLarge);
+        }
         // A proposal is repeated if its outcome is unknown.
         let is_repeated = changed == *present && !changes.entries.is_empty();
         if changes.known != present.version && !is_repeated {

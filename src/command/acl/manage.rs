@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::command::acl::{rules, sources};
-use crate::command::agreed::{self, USERS};
+use crate::command::agreed::{self, Entries, USERS};
 use crate::command::core::context::Cx;
 use crate::command::core::session::Closing;
 use crate::hub::events::action::{Action, Cause};
@@ -24,7 +24,9 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map_err(Error::err)?;
         Ok(vec![(name.to_owned(), Some(user))])
     };
-    if change(cx, plan)?.is_some() {
+    let exists = cx.hub.security.users.get(name).is_some();
+    let is_revocation = exists && args.from_index(3).iter().all(rules::is_revocation);
+    if change(cx, is_revocation, plan)?.is_some() {
         cx.hub.record_action(&cx.session.client, Action::new(Cause::AclSetUser, 1), || [name]);
         cx.reply.ok();
     }
@@ -46,7 +48,7 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map(|name| ((*name).to_owned(), None))
             .collect())
     };
-    let Some(count) = change(cx, plan)? else { return Ok(()) };
+    let Some(count) = change(cx, true, plan)? else { return Ok(()) };
     if count > 0 {
         cx.hub.record_action(&cx.session.client, Action::new(Cause::AclDelUser, count), || names);
     }
@@ -55,14 +57,15 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Applies the changes that `plan` makes of the present users. Returns their number, or `None` if the command must
-/// retry.
+/// retry. A revocation fits also if the users of a cluster have filled their budget.
 fn change(
     cx: &mut Cx<'_>,
+    is_revocation: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<Option<usize>, Error> {
     let hub = cx.hub;
     let count = if hub.cluster.is_enabled() {
-        propose(cx, plan)?
+        propose(cx, is_revocation, plan)?
     } else {
         Some(sources::change(hub, cx.session.client.id, |users| {
             let changes = plan(users)?;
@@ -91,9 +94,10 @@ fn notice_change(cx: &mut Cx<'_>) {
 
 fn propose(
     cx: &mut Cx<'_>,
+    is_revocation: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<Option<usize>, Error> {
-    agreed::change(cx, USERS, |cx| {
+    let entries = |cx: &mut Cx<'_>| -> Result<Entries, Error> {
         let users = cx.hub.security.users.read(UserSources::clone);
         let text = |(name, user): (String, Option<User>)| {
             // After ACL SAVE, the next start would find the user in the file.
@@ -102,7 +106,8 @@ fn propose(
             (name, user.map(|user| user.to_string()).or(hidden).map(|text| text.into_bytes().into()))
         };
         Ok(plan(&users)?.into_iter().map(text).collect())
-    })
+    };
+    if is_revocation { agreed::revoke(cx, entries) } else { agreed::change(cx, USERS, entries) }
 }
 
 fn aclfile(cx: &Cx<'_>) -> Result<String, Error> {

@@ -130,7 +130,41 @@ fn a_change_at_a_gateway_holds_at_once_for_all_keys() {
     second.check("FUNCTION DELETE lib", "-ERR Library not found");
     let large = format!("{} --{}", library("lib", 1), "x".repeat(700_000));
     let refusal = first.cmd(&["FUNCTION", "LOAD", &large]).to_string();
-    assert!(refusal.contains("must not exceed 640 KiB"), "{refusal}");
+    assert!(refusal.contains("must not exceed 384 KiB"), "{refusal}");
+}
+
+#[test]
+fn permissions_can_be_revoked_when_all_settings_are_full() {
+    let cluster = Cluster::start(1, &[]);
+    cluster.wait_ok();
+    let mut client = cluster.connect(0);
+    client.check("ACL SETUSER shop on >pw ~* +@all", "OK");
+    let mut number = 0;
+    let mut fill = |request: &dyn Fn(usize, String) -> Vec<String>| {
+        for bytes in (0..19).rev().map(|power| 1 << power) {
+            let refusal = loop {
+                number += 1;
+                let reply = client.cmd(&request(number, "x".repeat(bytes)));
+                if reply.is_error() {
+                    break reply.to_string();
+                }
+            };
+            assert!(refusal.contains("must not exceed"), "{refusal}");
+        }
+    };
+    fill(&|number, text| {
+        vec!["FUNCTION".into(), "LOAD".into(), format!("{} --{text}", library(&format!("l{number}"), 1))]
+    });
+    fill(&|number, text| vec!["ACL".into(), "SETUSER".into(), format!("u{number}"), format!("~{text}")]);
+    assert!(client.cmd(&["ACL", "SETUSER", "shop", &format!("&{}", "x".repeat(200))]).is_error());
+    client.check_all(
+        "PREFIX SET page: TTL 60 => OK
+        CONFIG SET maxmemory-policy noeviction => OK
+        ACL SETUSER shop -@scripting -@dangerous => OK
+        ACL SETUSER shop off => OK
+        ACL SETUSER default >new => OK
+        ACL DELUSER shop => 1",
+    );
 }
 
 #[test]
