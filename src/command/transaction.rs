@@ -20,6 +20,7 @@ use crate::command::core::spec::flags::{
 use crate::command::core::spec::key_spec::{KeySpec, RO};
 use crate::command::core::spec::rules::{GatewayRule, MultiRule};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::growth;
 use crate::command::dispatch::route;
 use crate::command::dispatch::{locks, run};
 use crate::command::scripting::flags::declares_no_writes;
@@ -187,6 +188,8 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     if grows && cx.data.rules.is_some() {
         rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
     }
+    let writes = transaction.queue.iter().filter(|(command, _)| command.spec.has(DENYOOM));
+    growth::make_room_for_transaction(cx, writes.map(|(_, args)| args.as_args().total_bytes()).sum())?;
     // A script cannot evict under the locks of EXEC, and its flags decide what it may do without memory.
     let has_script = transaction.queue.iter().any(|(command, _)| command.spec.script.is_some());
     let keyspace = &cx.hub.keyspace;

@@ -159,6 +159,11 @@ impl Output {
         self.copied.capacity() + self.shared_pending
     }
 
+    /// Sent bytes whose memory is still in use, because the rest of their buffer is pending.
+    pub fn sent_bytes(&self) -> usize {
+        self.head + self.shared_head
+    }
+
     /// All pending output, if it has no shared value.
     #[inline]
     pub fn contiguous(&self) -> Option<&[u8]> {
@@ -277,6 +282,7 @@ impl Output {
             self.head = 0;
         } else if self.head > limits::REPLY_RETAINED_BYTES && self.head > self.copied.len() / 2 {
             self.copied.drain(..self.head);
+            self.copied.shrink_to(self.copied.len() + limits::REPLY_RETAINED_BYTES);
             self.dropped += self.head as u64;
             self.head = 0;
         }

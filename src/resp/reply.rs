@@ -64,6 +64,11 @@ impl Reply {
         self.out.limit_bytes = bytes;
     }
 
+    /// The [limit](Self::set_limit), if there is one.
+    pub fn limit_bytes(&self) -> Option<usize> {
+        Some(self.out.limit_bytes).filter(|bytes| *bytes != 0)
+    }
+
     /// Whether output is missing because of the limit. The caller must then [discard](Self::discard) the rest.
     #[inline]
     pub fn is_truncated(&self) -> bool {
@@ -409,6 +414,11 @@ impl Reply {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.out.is_empty()
+    }
+
+    /// See [`Output::sent_bytes`].
+    pub fn sent_bytes(&self) -> usize {
+        self.out.sent_bytes()
     }
 
     /// See [`Output::allocated_bytes`].

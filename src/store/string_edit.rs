@@ -98,6 +98,20 @@ impl StringBuffer for LongString {
 }
 
 impl Db {
+    /// The memory that [`Db::edit_string`] adds for a string of at least `length` bytes. A long string that outgrows its
+    /// buffer doubles it.
+    #[inline]
+    pub fn string_growth_bytes(&self, found: Option<Found>, length: usize) -> usize {
+        let Some(found) = found else { return length };
+        let present_bytes = self.string(found).len();
+        let cell = self.arena.cell(self.handle(found));
+        if length <= present_bytes || entry::kind(cell) != EntryKind::Object {
+            return length.saturating_sub(present_bytes);
+        }
+        let capacity = present_bytes + self.objects.existing(entry::object_number(cell)).spare_bytes;
+        if length <= capacity { 0 } else { capacity.max(length - capacity) }
+    }
+
     /// Edits the key's string, whose length may grow. `edit` receives the present bytes, or none if the key does
     /// not exist. The expiration is kept. Long strings are edited in place unless a reply shares them. Returns the
     /// new length.

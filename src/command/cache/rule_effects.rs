@@ -21,7 +21,6 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::store::db::{Db, ExpiryUpdate, Found};
 use crate::store::eviction::pinned::PINNED_PERCENT_MAX;
-use crate::store::key::Key;
 use crate::store::value::ValueType;
 
 /// Calls the handler of a write, and then applies `TTL` and `MAXTTL` to the strings that it has changed.
@@ -172,39 +171,8 @@ pub fn check_transaction(hub: &Hub, session: &Session, transaction: &Transaction
     Ok(())
 }
 
-/// Checks that there is room for a copy of an entry, if its new key has `EVICT no`.
-///
-/// # Errors
-/// `OOM`.
-pub fn check_copy(
-    cx: &mut Cx<'_>,
-    from: &Key<'_>,
-    found: Found,
-    to_db: usize,
-    to: &[u8],
-) -> Result<(), Error> {
-    if cx.data.rules.is_some() && cx.hub.keyspace.exceeds_pinned_share(cx.data.db(from).entry_bytes(found)) {
-        return reject_if_pinned(cx.hub, cx.session, to_db, to);
-    }
-    Ok(())
-}
-
-/// As [`check_copy`], for an entry that leaves its old key.
-///
-/// # Errors
-/// `OOM`.
-pub fn check_move(
-    cx: &mut Cx<'_>,
-    from: &Key<'_>,
-    found: Found,
-    to_db: usize,
-    to: &[u8],
-) -> Result<(), Error> {
-    check_copy(cx, from, found, to_db, to)
-        .or_else(|error| if is_pinned(cx.hub, cx.session.db, from.bytes) { Ok(()) } else { Err(error) })
-}
-
-fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
+/// Whether a key has the rule `EVICT no`.
+pub fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
     hub.rules.load().find(db, key).is_some_and(|rule| rule.options.is_pinned)
 }
 

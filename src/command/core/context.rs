@@ -47,6 +47,23 @@ pub struct WorkerLocal {
 /// counters, it returns new ones for this thread.
 pub type ClientRelease = dyn Fn() -> Option<Arc<WorkerStats>>;
 
+/// The memory that the running request has added to the store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Growth {
+    /// The sum of the checked requests and results.
+    pub estimated_bytes: usize,
+    /// The true change of the shards, once a transaction or script has begun to measure it.
+    pub measured_bytes: Option<i64>,
+}
+
+impl Growth {
+    /// The best known value.
+    #[inline]
+    pub fn bytes(self) -> usize {
+        self.measured_bytes.map_or(self.estimated_bytes, |bytes| bytes.max(0) as usize)
+    }
+}
+
 /// State of a worker that no other thread accesses.
 pub struct WorkerState {
     pub number: usize,
@@ -74,6 +91,8 @@ pub struct WorkerState {
     pub touched_data: bool,
     /// Whether the running EXEC found memory full at its start, and nothing to evict.
     pub has_exec_found_no_room: bool,
+    /// Only `command::data::growth` uses it.
+    pub growth: Growth,
     /// Wait of the last command, if that blocks. The caller of `execute` takes it.
     pub pending_wait: Option<PendingWait>,
     /// The blocked or offloaded command, and the slot of its keys.
@@ -140,6 +159,7 @@ impl WorkerLocal {
             has_lease: false,
             touched_data: false,
             has_exec_found_no_room: false,
+            growth: Growth::default(),
             pending_wait: None,
             waiting_command: None,
             ready_keys: VecDeque::new(),

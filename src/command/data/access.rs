@@ -7,6 +7,7 @@
 use crate::command::core::context::Cx;
 use crate::command::core::data::Data;
 use crate::command::core::spec::key_spec::KeySpec;
+use crate::command::data::growth;
 use crate::config::Config;
 use crate::hub::pubsub::keyspace_events::{self, EventClass, KeyspaceEvent};
 use crate::resp::error::Error;
@@ -50,7 +51,7 @@ impl Cx<'_> {
     /// Counts one change and records `event` or `del`.
     ///
     /// # Errors
-    /// `OOM` if the store has no room for another entry.
+    /// `OOM` if the store has no room for the result.
     pub fn store_result(
         &mut self,
         key: &Key<'_>,
@@ -63,6 +64,7 @@ impl Cx<'_> {
             return Ok(());
         };
         let found = self.data.find_for_update(key);
+        growth::check_value(self, key, found, &value)?;
         let now_ms = self.data.now_ms();
         let stored = self.data.db(key).set_value(key, found, value, ExpiryUpdate::Clear, now_ms);
         stored.map_err(|_| Error::OutOfMemory)?;

@@ -11,6 +11,7 @@ use crate::command::core::spec::category;
 use crate::command::core::spec::flags::{ASKING, DENYOOM, Flags, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec, SpecBuilder};
+use crate::command::data::growth;
 use crate::command::dispatch::locks;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::rdb::expansion;
@@ -144,13 +145,17 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     find_replaced(cx, &key, options)?;
     let ttl_ms = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let ttl_ms = u64::try_from(ttl_ms).map_err(|_| Error::Fixed("ERR Invalid TTL value, must be >= 0"))?;
-    make_room(cx, key.shard, &args[3])?;
+    if cx.hub.keyspace.limit_bytes() != 0 {
+        // The check before the command has counted only the compressed size of the strings.
+        growth::make_room(cx, &key, expansion::of_value(&args[3]))?;
+    }
     let (value, attributes) = decode(cx, &args[3])?;
     let found = find_replaced(cx, &key, options)?;
     let expires_at_ms = if options.absolute { ttl_ms } else { cx.now_ms.saturating_add(ttl_ms) };
     if ttl_ms > 0 && expires_at_ms <= cx.data.now_ms() {
         cx.delete_key(&key);
     } else {
+        growth::check_value(cx, &key, found, &value)?;
         let expires_at_ms = (ttl_ms > 0).then_some(expires_at_ms);
         // A gateway moves a key to another slot like this. Its TTL is then still the one that the key had.
         let is_moved = options.absolute && expires_at_ms.is_some() && cx.session.link().is_some();
@@ -175,31 +180,6 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn find_replaced(cx: &mut Cx<'_>, key: &Key<'_>, options: RestoreOptions) -> Result<Option<Found>, Error> {
     let found = cx.data.find_for_update(key);
     if found.is_some() && !options.replace { Err(Error::BusyKey) } else { Ok(found) }
-}
-
-/// Evicts keys for the compressed strings of a payload. The check before the command has counted only their compressed size.
-/// Other commands may run in between.
-///
-/// # Errors
-/// `OOM` if the strings would take the memory far beyond `maxmemory`.
-fn make_room(cx: &mut Cx<'_>, shard: usize, payload: &[u8]) -> Result<(), Error> {
-    /// A write may exceed `maxmemory` by this share, because a transaction or script cannot evict.
-    const EXCESS_SHARE: u64 = 4;
-    let keyspace = &cx.hub.keyspace;
-    let limit_bytes = keyspace.limit_bytes();
-    let bytes = if limit_bytes == 0 { 0 } else { expansion::of_value(payload) };
-    if bytes == 0 {
-        return Ok(());
-    }
-    if bytes >= UNLOCKED_MIN_BYTES && !cx.data.keeps_locks {
-        locks::without_locks(cx, || keyspace.evict_for(shard, bytes))?.map_err(|_| Error::OutOfMemory)?;
-    }
-    let max_bytes = limit_bytes.saturating_add(limit_bytes / EXCESS_SHARE);
-    if keyspace.used_bytes().saturating_add(bytes as u64) > max_bytes {
-        Err(Error::OutOfMemory)
-    } else {
-        Ok(())
-    }
 }
 
 /// Validates and decodes a payload. Other commands may run in between, so entries must be looked up again.

@@ -13,11 +13,14 @@ use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
 use crate::command::core::spec::rules::{GatewayRule, SlotMerge, TransferRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
+use crate::command::data::growth;
 use crate::config::Config;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
+use crate::store::db::Found;
+use crate::store::key::Key;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -222,7 +225,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     // The lookup of `to` may have removed an expired entry, which invalidates earlier results for `from`.
     let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
     let db = cx.session.db;
-    rule_effects::check_move(cx, &from, found, db, to.bytes)?;
+    check_move(cx, &from, found, db, to.bytes)?;
     let room = cx.data.db(&to).room().map_err(|_| Error::OutOfMemory)?;
     cx.record_deletion(&from);
     let detached = cx.data.db(&from).detach(&from, found, room);
@@ -232,6 +235,15 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     cx.data.notify(EventClass::Generic, "rename_to", to.bytes);
     cx.data.dirty += 1;
     Ok(true)
+}
+
+/// Checks that the pinned keys have room for an entry that becomes one of them.
+fn check_move(cx: &mut Cx<'_>, from: &Key<'_>, found: Found, to_db: usize, to: &[u8]) -> Result<(), Error> {
+    if cx.data.rules.is_none() || rule_effects::is_pinned(cx.hub, cx.session.db, from.bytes) {
+        return Ok(());
+    }
+    let bytes = cx.data.db(from).entry_bytes(found);
+    growth::check_pinned(cx, to_db, to, bytes)
 }
 
 fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -283,7 +295,9 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // A large value is copied under the lock of its shard, so that the copy is consistent (duration: `cargo bench
     // --bench store -- large`).
     let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
-    rule_effects::check_copy(cx, &from, found, to_db, to.bytes)?;
+    let replaced_bytes = target.map_or(0, |target| cx.data.db_by_number(&to, to_db).entry_bytes(target));
+    let added_bytes = cx.data.db(&from).entry_bytes(found).saturating_sub(replaced_bytes);
+    growth::check(cx, to_db, to.bytes, added_bytes)?;
     let detached = cx.data.db(&from).copy_out(found);
     let db = cx.data.db_by_number(&to, to_db);
     db.attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
@@ -315,7 +329,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     };
-    rule_effects::check_move(cx, &key, found, to_db, key.bytes)?;
+    check_move(cx, &key, found, to_db, key.bytes)?;
     let room = cx.data.db_by_number(&key, to_db).room().map_err(|_| Error::OutOfMemory)?;
     let detached = cx.data.db(&key).detach(&key, found, room);
     let db = cx.data.db_by_number(&key, to_db);

@@ -2,6 +2,7 @@
 //!
 //! - [`access`]: typed access to values, and keyspace events
 //! - [`elements`]: helpers of the collection types
+//! - [`growth`]: the room for the result of a write
 //! - [`keyspace`], [`expire`], [`scan`], [`object`], [`dump`]: commands on keys of any type
 //! - [`string`], [`bitmap`], [`hyperloglog`]: strings
 //! - [`list`], [`set`], [`zset`], [`geo`], [`hash`], [`stream`]: collections
@@ -13,6 +14,7 @@ pub mod dump;
 pub mod elements;
 pub mod expire;
 pub mod geo;
+pub mod growth;
 pub mod hash;
 pub mod hyperloglog;
 pub mod keyspace;

@@ -294,7 +294,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if owned_end == Some(from.slot) {
         return Err(Error::SlotNotServed);
     }
-    let mut found = KeyList::default();
+    let mut found = KeyList::for_reply(cx.reply);
     let next = walk(cx, from, owned_end, &options, &mut found)?;
     // Slots that left during the call may have been emptied before the call visited them.
     if owned_end.is_some_and(|end| owned_until(&cx.hub.cluster.router.view(), from.slot) < end) {
@@ -307,16 +307,31 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Concatenated keys, because the cursor precedes them in the reply.
-#[derive(Default)]
 struct KeyList {
     bytes: Vec<u8>,
     ends: Vec<usize>,
+    reply_max_bytes: usize,
 }
 
 impl KeyList {
+    fn for_reply(reply: &Reply) -> Self {
+        Self {
+            bytes: Vec::new(),
+            ends: Vec::new(),
+            reply_max_bytes: reply.limit_bytes().unwrap_or(usize::MAX),
+        }
+    }
+
+    /// Whether the keys exceed the limit of the reply. That fails anyway, so further keys are left out.
+    fn is_too_long(&self) -> bool {
+        self.bytes.len() + self.ends.len() * b"$1\r\n\r\n".len() > self.reply_max_bytes
+    }
+
     fn push(&mut self, key: &[u8]) {
-        self.bytes.extend_from_slice(key);
-        self.ends.push(self.bytes.len());
+        if !self.is_too_long() {
+            self.bytes.extend_from_slice(key);
+            self.ends.push(self.bytes.len());
+        }
     }
 
     fn iter(&self) -> impl Iterator<Item = &[u8]> {
@@ -339,7 +354,7 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let all = pattern == b"*";
     let number = cx.session.db;
     let now_ms = cx.now_ms;
-    let mut found = KeyList::default();
+    let mut found = KeyList::for_reply(cx.reply);
     let shard_map = cx.data.shard_map();
     for shard in shard_map.database_shards() {
         let mut next = Some(ScanCursor::default());
@@ -355,9 +370,8 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             });
         }
     }
-    if let Some(cover) = cover {
-        let covered = cover.finish(cx);
-        let visited = std::mem::take(&mut found);
+    if let Some(covered) = cover.map(|cover| cover.finish(cx)).filter(|_| !found.is_too_long()) {
+        let visited = std::mem::replace(&mut found, KeyList::for_reply(cx.reply));
         for key in visited.iter().filter(|key| covered.contains(shard_map.slot_of(key))) {
             found.push(key);
         }

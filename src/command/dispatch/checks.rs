@@ -11,15 +11,12 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
+use crate::command::data::growth::EVICTION_MIN_BYTES;
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::command::dispatch::{joining, missing_database, restrictions};
 use crate::hub::Hub;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
-
-/// Smaller requests do not reserve memory. They only check the limit, and the next write evicts what they
-/// exceed.
-const EVICTION_CHECK_MIN_BYTES: usize = 4096;
 
 /// Runs all checks. Returns the slot of the command's keys, or `None` outside a cluster.
 ///
@@ -75,7 +72,7 @@ fn check_memory(
     if worker.hub.keyspace.exceeds_pinned_share(bytes) {
         rule_effects::reject_pinned_keys(&worker.hub, session, session.db, command, args)?;
     }
-    let wanted_bytes = if bytes < EVICTION_CHECK_MIN_BYTES { 0 } else { bytes };
+    let wanted_bytes = if bytes < EVICTION_MIN_BYTES { 0 } else { bytes };
     if wanted_bytes == 0 && !worker.hub.keyspace.is_full_for(session.db) {
         return Ok(());
     }

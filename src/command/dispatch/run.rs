@@ -12,6 +12,7 @@ use crate::command::core::registry::{self, Command};
 use crate::command::core::session::{RunMode, Session};
 use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::command::core::spec::rules::MultiRule;
+use crate::command::data::growth;
 use crate::command::dispatch::{audit, invalidation, locks, route, wait};
 use crate::config::Config;
 use crate::hub::clients::{OutputBufferLimit, flag};
@@ -91,6 +92,7 @@ pub fn run(
     let is_wrong_type = cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);
     locks::unlock(&mut cx);
+    growth::settle(&mut cx);
     if cx.worker.released_shards.is_some() {
         wake_waiters(&mut cx);
     }
@@ -156,7 +158,8 @@ pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     cx.data.keeps_expired = false;
     restrict_expiry(cx);
     let events_before = cx.data.events.len();
-    let result = call(cx, command, &args);
+    let result = growth::check_queued(cx, command, args).and_then(|()| call(cx, command, &args));
+    growth::measure_queued(cx, command);
     cx.data.insert_store_events(events_before);
     if let Err(error) = &result {
         cx.reply.error(error);

@@ -56,11 +56,11 @@ impl Keyspace {
     /// Whether pinned keys would exceed their share with `added_bytes` more. Without eviction they have no share.
     #[inline]
     pub fn exceeds_pinned_share(&self, added_bytes: usize) -> bool {
-        self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64)
+        self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64, 0)
     }
 
-    fn exceeds_share(&self, added_bytes: u64) -> bool {
-        let share_bytes = self.limit_bytes() / 100 * PINNED_PERCENT_MAX;
+    pub(in crate::store) fn exceeds_share(&self, added_bytes: u64, slack_bytes: u64) -> bool {
+        let share_bytes = self.limit_bytes() / 100 * PINNED_PERCENT_MAX + slack_bytes;
         self.limit_bytes() != 0
             && self.evicts()
             && self.pinned_bytes().saturating_add(added_bytes) > share_bytes

@@ -5,6 +5,8 @@ use std::thread::panicking;
 
 use super::{Keyspace, SharedShard};
 use crate::base::lock::{RwLockReadGuard, RwLockWriteGuard};
+use crate::store::memory::object::Object;
+use crate::store::memory::stats::MemoryUsage;
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::shard::Shard;
 
@@ -68,11 +70,34 @@ impl Drop for ShardGuard<'_> {
 }
 
 impl ShardGuard<'_> {
+    /// Publishes the shard's memory usage while it stays locked, and returns its growth in bytes. Removed values are dropped
+    /// at once, because a script could replace them faster than the background thread drops them.
+    pub fn publish_usage(&mut self) -> i64 {
+        if !self.is_changed() {
+            return 0;
+        }
+        // The release must still announce the changes.
+        self.exact = true;
+        let delta = self.publish_changes(&mut Vec::new());
+        delta.bytes - delta.reusable
+    }
+
+    #[inline(always)]
+    fn publish_changes(&mut self, garbage: &mut Vec<Object>) -> MemoryUsage {
+        let delta = self.take_deltas(garbage);
+        if self.published_pinned_bytes.is_some() {
+            let total = &self.keyspace.pinned;
+            self.publish_pinned_bytes(total);
+        }
+        self.keyspace.publish(self.shared, delta, self.exact);
+        delta
+    }
+
     /// Publishes the shard's memory usage, releases the lock and drops removed values.
     #[inline(never)]
     fn release_changed(&mut self) {
         let mut garbage = Vec::new();
-        let delta = self.take_deltas(&mut garbage);
+        self.publish_changes(&mut garbage);
         if self.events_enabled && self.trim_events() {
             self.keyspace.shards_with_events.insert(self.number);
         }
@@ -88,12 +113,7 @@ impl ShardGuard<'_> {
             self.take_modified_keys(&mut modified);
             self.keyspace.pending_modified_keys.add(&mut modified);
         }
-        if self.published_pinned_bytes.is_some() {
-            let total = &self.keyspace.pinned;
-            self.publish_pinned_bytes(total);
-        }
         self.touched_dbs = 0;
-        self.keyspace.publish(self.shared, delta, self.exact);
         self.shard = None;
         for object in garbage {
             self.keyspace.drop_object(object);

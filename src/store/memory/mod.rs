@@ -9,6 +9,7 @@
 //! usage          memory usage of a database
 //! stats          counters for memory and removals
 //! maxmemory      the limit, and the reserve below it
+//! growth         the bounds on the result of a write
 //! databases      the part of the limit for the databases 1 to 15 of a cluster node
 //! roles          the limit on a node that is a replica, too
 //! role_state     the state of `roles` that all shards share
@@ -17,6 +18,7 @@
 pub mod arena;
 mod databases;
 mod defrag;
+pub mod growth;
 pub mod maxmemory;
 pub mod object;
 pub(super) mod role_state;

@@ -21,9 +21,6 @@ pub mod count;
 pub mod field;
 pub mod op;
 
-/// Growth below this does not trigger another eviction: the limit was checked, and the next write compensates.
-const EVICTION_CHECK_MIN_BYTES: usize = 4096;
-
 /// Parses a bit offset. With a field width in `bits`, `#` before the number counts in fields.
 ///
 /// # Errors
@@ -45,12 +42,7 @@ fn bit_offset(cx: &mut Cx<'_>, text: &[u8], bits: Option<u32>) -> Result<u64, Er
 /// many.
 fn find_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, length: usize) -> Result<Option<Found>, Error> {
     let found = find_string(cx, key)?;
-    let grows = length.saturating_sub(string_length(cx.data.db(key), found));
-    if grows < EVICTION_CHECK_MIN_BYTES {
-        return Ok(found);
-    }
-    edit::evict_for_growth(cx, key, grows)?;
-    find_string(cx, key)
+    edit::make_room(cx, key, found, length)
 }
 
 /// Returns the length of an entry's string, or 0 without an entry.

@@ -8,6 +8,7 @@ use crate::command::core::spec::flags::{DENYOOM, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::elements::check_repeats;
+use crate::command::data::growth;
 use crate::command::data::string::get_string;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
@@ -95,6 +96,7 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Fixed("ERR BITOP NOT must be called with a single source key."));
     }
     check_repeats(args.from_index(3).iter())?;
+    let room_bytes = growth::room_bytes(cx);
     let mut result = Vec::new();
     let mut length = 0;
     for (number, source) in args.from_index(3).iter().enumerate() {
@@ -102,6 +104,9 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let found = get_string(cx, &key)?;
         let bytes = found.map_or(&[][..], |found| cx.data.db(&key).string(found));
         length = bytes.len().max(length);
+        if length > room_bytes {
+            return Err(Error::OutOfMemory);
+        }
         if number == 0 && operation != BitOperation::Not {
             result.extend_from_slice(bytes);
         } else {

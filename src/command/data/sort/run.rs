@@ -5,6 +5,7 @@
 use crate::base::num::parse_f64;
 use crate::command::core::context::Cx;
 use crate::command::core::data::Data;
+use crate::command::data::growth;
 use crate::command::data::sort::pattern::{Lookups, TextRef, locked_value};
 use crate::command::data::sort::{Limit, SortOptions};
 use crate::hub::pubsub::keyspace_events::EventClass;
@@ -63,19 +64,14 @@ pub fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Resu
         Some(value) => sort_elements(&cx.data, value, &options, &mut lookups),
         None => Ok(Vec::new()),
     };
-    let stored = outcome.map(|items| match options.store {
-        None => {
-            write(cx.reply, &cx.data, &items, &options, &mut lookups);
-            None
-        }
-        Some(destination) => {
-            Some((destination, collect(&cx.data, &items, &options, &mut lookups, &thresholds)))
-        }
-    });
-    match stored? {
-        Some((destination, list)) => store(cx, destination, list),
-        None => Ok(()),
-    }
+    let items = outcome?;
+    let Some(destination) = options.store else {
+        write(cx.reply, &cx.data, &items, &options, &mut lookups);
+        return Ok(());
+    };
+    let list = collect(cx, &items, &options, &mut lookups, &thresholds)?;
+    drop(items);
+    store(cx, destination, list)
 }
 
 /// Resolves LIMIT for a result of `len` elements.
@@ -208,27 +204,37 @@ fn write(
 }
 
 /// Returns the list to store. Missing values become empty strings.
+///
+/// # Errors
+/// `OOM` as soon as the store has no room for the list, because GET can repeat a large value for each element.
 fn collect(
-    data: &Data<'_>,
+    cx: &Cx<'_>,
     items: &[SortItem<'_>],
     options: &SortOptions<'_>,
     lookups: &mut Lookups,
     thresholds: &Thresholds,
-) -> List {
+) -> Result<List, Error> {
+    /// The least memory of an element beside its text.
+    const ELEMENT_BYTES: usize = 2;
     let mut list = List::new();
-    let mut push = |text: &[u8]| list.push(ListEnd::Right, std::iter::once(text), thresholds);
+    let mut room_bytes = growth::room_bytes(cx);
+    let mut push = |text: &[u8]| {
+        room_bytes = room_bytes.checked_sub(ELEMENT_BYTES + text.len()).ok_or(Error::OutOfMemory)?;
+        list.push(ListEnd::Right, std::iter::once(text), thresholds);
+        Ok::<_, Error>(())
+    };
     for item in items {
         if options.gets.is_empty() {
-            push(item.element.bytes());
+            push(item.element.bytes())?;
         }
         for &get in &options.gets {
-            match lookups.find(data, get, item.element) {
-                Some(text) => push(text.bytes()),
-                None => push(b""),
+            match lookups.find(&cx.data, get, item.element) {
+                Some(text) => push(text.bytes())?,
+                None => push(b"")?,
             }
         }
     }
-    list
+    Ok(list)
 }
 
 fn store(cx: &mut Cx<'_>, destination: &[u8], list: List) -> Result<(), Error> {

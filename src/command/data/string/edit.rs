@@ -4,15 +4,14 @@
 //! shows "raw".
 
 use crate::base::num::parse_i64;
-use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{INSERT, RW, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
+use crate::command::data::growth;
 use crate::command::data::string::{find_string, store};
-use crate::command::dispatch::locks;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -20,9 +19,6 @@ use crate::resp::shape::Shape;
 use crate::store::db::{ExpiryUpdate, Found};
 use crate::store::key::Key;
 use crate::store::string_edit::StringBuffer;
-
-/// Gaps below this do not trigger another eviction: the limit was checked, and the next write compensates.
-const EVICTION_CHECK_MIN_BYTES: usize = 4096;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -57,7 +53,8 @@ fn append(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let length = if let Some(found) = found {
         let present = cx.data.db(&key).string(found).len();
         check_length(cx, present, value.len())?;
-        edit(cx, &key, Some(found), "append", |string| string.append(value))?
+        let found = make_room(cx, &key, Some(found), present + value.len())?;
+        edit(cx, &key, found, "append", |string| string.append(value))?
     } else {
         store(cx, &key, None, value, "append", ExpiryUpdate::Clear)?;
         value.len()
@@ -71,17 +68,13 @@ fn setrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let offset = usize::try_from(offset).map_err(|_| Error::OffsetOutOfRange)?;
     let key = cx.data.key(&args[1]);
     let value = &args[3];
-    let mut found = find_string(cx, &key)?;
+    let found = find_string(cx, &key)?;
     let present = found.map_or(0, |found| cx.data.db(&key).string(found).len());
     let length = if value.is_empty() {
         present
     } else {
         check_length(cx, offset, value.len())?;
-        let gap = offset.saturating_sub(present);
-        if gap >= EVICTION_CHECK_MIN_BYTES {
-            evict_for_growth(cx, &key, gap + value.len())?;
-            found = find_string(cx, &key)?;
-        }
+        let found = make_room(cx, &key, found, offset + value.len())?;
         edit(cx, &key, found, "setrange", |string| string.write_at(offset, value))?
     };
     cx.reply.integer(length as i64);
@@ -109,24 +102,21 @@ fn check_length(cx: &mut Cx<'_>, before: usize, added: usize) -> Result<(), Erro
     if length > cx.worker.config().proto_max_bulk_len { Err(Error::StringTooLong) } else { Ok(()) }
 }
 
-/// Evicts keys before a string grows by a gap.
+/// Makes room for the string `found` to have at least `length` bytes. Returns its entry, which eviction may have removed.
 ///
-/// The eviction before the command counted only the size of the request, not the gap. A gap above `maxmemory` is
-/// an error. Entries must be looked up again afterwards.
-///
-/// Within a transaction or a script the shards stay locked, and the next write evicts instead.
-pub fn evict_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, grows_bytes: usize) -> Result<(), Error> {
-    let limit_bytes = cx.hub.keyspace.limit_bytes();
-    if limit_bytes > 0 && grows_bytes as u64 > limit_bytes {
-        return Err(Error::OutOfMemory);
+/// # Errors
+/// `OOM`, or `WRONGTYPE` if another client has replaced the value in between.
+#[inline]
+pub fn make_room(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    found: Option<Found>,
+    length: usize,
+) -> Result<Option<Found>, Error> {
+    let bytes = cx.data.db(key).string_growth_bytes(found, length);
+    if bytes < growth::EVICTION_MIN_BYTES {
+        return Ok(found);
     }
-    if cx.data.keeps_locks {
-        return Ok(());
-    }
-    if cx.hub.keyspace.exceeds_pinned_share(grows_bytes) {
-        rule_effects::reject_if_pinned(cx.hub, cx.session, cx.session.db, key.bytes)?;
-    }
-    let keyspace = &cx.hub.keyspace;
-    let shard = key.shard;
-    locks::without_locks(cx, || keyspace.evict_for(shard, grows_bytes))?.map_err(|_| Error::OutOfMemory)
+    growth::make_room(cx, key, bytes)?;
+    find_string(cx, key)
 }

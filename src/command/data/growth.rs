@@ -1,0 +1,145 @@
+//! Asks the store whether it has [room](crate::store::memory::growth) for a write, and adds up the writes of a transaction
+//! or script.
+//!
+//! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be larger than its request. In
+//! transactions and scripts, each command is also checked by its request, and its true growth is measured afterwards.
+
+use crate::command::cache::rule_effects;
+use crate::command::core::context::Cx;
+use crate::command::core::registry::Command;
+use crate::command::core::spec::CommandGroup;
+use crate::command::core::spec::flags::{DENYOOM, WRITE};
+use crate::command::dispatch::locks;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::store::db::Found;
+use crate::store::key::Key;
+use crate::store::value::Value;
+
+/// Smaller writes reserve no memory. They only check the limit, and the next write evicts what they exceed.
+pub const EVICTION_MIN_BYTES: usize = 4096;
+/// Estimate for a write beside its arguments.
+const COMMAND_BYTES: usize = 256;
+/// A transaction or script measures its growth once the estimate exceeds this. Short ones never pay for that.
+const MEASURED_MIN_BYTES: usize = 64 * 1024;
+
+/// The growth of the running transaction or script so far; `None` for a command alone.
+fn earlier_bytes(cx: &Cx<'_>) -> Option<usize> {
+    cx.data.keeps_locks.then(|| cx.worker.growth.bytes())
+}
+
+/// The most memory that the result of the running command may take.
+pub fn room_bytes(cx: &Cx<'_>) -> usize {
+    cx.hub.keyspace.room_bytes(earlier_bytes(cx).unwrap_or(0))
+}
+
+/// Checks that a key of the database `db` may grow by `bytes`.
+///
+/// # Errors
+/// `OOM`, which names the limit.
+pub fn check(cx: &mut Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
+    check_pinned(cx, db, key, bytes)?;
+    take_room(cx, bytes)
+}
+
+/// As [`check`], for a value that replaces the entry `found` of the session's database.
+///
+/// # Errors
+/// `OOM`.
+pub fn check_value(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>, value: &Value) -> Result<(), Error> {
+    let replaced_bytes = found.map_or(0, |found| cx.data.db(key).entry_bytes(found));
+    let db = cx.session.db;
+    check(cx, db, key.bytes, value.heap_bytes().saturating_sub(replaced_bytes))
+}
+
+/// As [`check`], for bytes that are in the store already and only move to this key.
+///
+/// # Errors
+/// `OOM`.
+pub fn check_pinned(cx: &Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
+    if bytes == 0 || cx.hub.keyspace.has_pinned_room(bytes, earlier_bytes(cx)) {
+        return Ok(());
+    }
+    rule_effects::reject_if_pinned(cx.hub, cx.session, db, key)
+}
+
+/// As [`check`], but evicts first unless a transaction or script keeps the locks. Other commands may run in between, so
+/// entries must be looked up again.
+///
+/// # Errors
+/// `OOM`, or as [`locks::without_locks`].
+pub fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
+    check_pinned(cx, cx.session.db, key.bytes, bytes)?;
+    if bytes >= EVICTION_MIN_BYTES && !cx.data.keeps_locks {
+        let keyspace = &cx.hub.keyspace;
+        // The ceiling decides, also if no key may be evicted.
+        let _ = locks::without_locks(cx, || keyspace.evict_for(key.shard, bytes))?;
+    }
+    take_room(cx, bytes)
+}
+
+/// Evicts for the `bytes` of a transaction's writes, before it takes its locks.
+///
+/// # Errors
+/// `OOM`, so that the transaction fails as a whole and not halfway.
+pub fn make_room_for_transaction(cx: &Cx<'_>, bytes: usize) -> Result<(), Error> {
+    if bytes < EVICTION_MIN_BYTES || cx.session.is_internal() {
+        return Ok(());
+    }
+    // The ceiling decides, also if no key may be evicted.
+    let _ = cx.hub.keyspace.evict_for(cx.data.shard_map().any_shard(cx.now_ms), bytes);
+    if bytes > room_bytes(cx) { Err(Error::OutOfMemory) } else { Ok(()) }
+}
+
+fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
+    if bytes > room_bytes(cx) {
+        return Err(Error::OutOfMemory);
+    }
+    cx.worker.growth.estimated_bytes += bytes;
+    Ok(())
+}
+
+/// Checks a command of a transaction or script by the size of its request.
+///
+/// # Errors
+/// `OOM`.
+#[inline]
+pub fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
+    let spec = command.spec;
+    // Consumer groups grow through commands that Redis allows in a full memory.
+    let may_grow = spec.has(DENYOOM) || spec.has(WRITE) && spec.group == CommandGroup::Stream;
+    // A refusal would lose a write of the primary.
+    if !may_grow || cx.session.is_internal() {
+        return Ok(());
+    }
+    let bytes = COMMAND_BYTES + args.total_bytes();
+    if spec.has(DENYOOM) && !cx.hub.keyspace.has_pinned_room(bytes, earlier_bytes(cx)) {
+        rule_effects::reject_pinned_keys(cx.hub, cx.session, cx.session.db, command, args)?;
+    }
+    take_room(cx, bytes)
+}
+
+/// Follows a command of a transaction or script, while its shards are locked.
+#[inline]
+pub fn measure_queued(cx: &mut Cx<'_>, command: &Command) {
+    if cx.worker.growth.estimated_bytes > MEASURED_MIN_BYTES && command.spec.has(WRITE) {
+        let measured_bytes = cx.worker.growth.measured_bytes.get_or_insert(0);
+        cx.data.for_each_locked(|_, shard| *measured_bytes += shard.publish_usage());
+    }
+}
+
+/// Ends the count of a request, and evicts for its growth. No shard may be locked.
+#[inline]
+pub fn settle(cx: &mut Cx<'_>) {
+    if cx.worker.growth.estimated_bytes != 0 {
+        evict_for_growth(cx);
+    }
+}
+
+#[inline(never)]
+fn evict_for_growth(cx: &mut Cx<'_>) {
+    let bytes = std::mem::take(&mut cx.worker.growth).bytes();
+    if bytes >= EVICTION_MIN_BYTES {
+        cx.hub.keyspace.evict_after(cx.data.shard_map().any_shard(cx.now_ms), bytes);
+    }
+}
