@@ -41,7 +41,7 @@
 //! - users and their permissions: `command/dispatch/checks.rs` calls `command/acl`; `hub/security` has the users
 //! - who may connect: `hub/security/entrance.rs`; a password: `command/acl/login.rs`; the audit log: the rule in a
 //!   command's row, and `command/dispatch/audit.rs`
-//! - `maxmemory-clients`: `hub/clients/memory.rs`
+//! - `maxmemory-clients`: `hub/clients/memory.rs`; the part of the gateway: `server/gateway/account.rs`
 //! - TLS: `config/tls`, `server/net/tls.rs`
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`
 //! - reads of a hot key do not exclude each other: `command/dispatch/locks/hot_reads.rs`
@@ -72,6 +72,7 @@
 //!
 //! Data:
 //! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
+//! - the room for the result of a write, a transaction or a script: `store/memory/growth.rs`, `command/data/growth.rs`
 //! - the hit ratio with more or less memory: `store/curve`; in words: `hub/overview/advice.rs`
 //! - the shards of a database: `store/key.rs`; a database that outgrows its node: `store/memory/databases.rs`
 //! - prefix rules: `base/rules` has their types, `hub/rules.rs` those in effect; `command/cache/rule_effects.rs` and

@@ -69,8 +69,8 @@ pub const BATCHING_REQUEST_MAX_BYTES: usize = 512;
 pub const BATCHING_REQUESTS_MIN: usize = 3;
 /// Reads after which the worker checks again whether requests arrive together.
 pub const BATCHING_RETRY_READS: u32 = 31;
-/// Unexecuted input that is read from a client that does not read its replies.
-pub const INPUT_BACKLOG_BYTES: usize = 16 * 1024 * 1024;
+/// Highest value of `Config::backlog_bytes`.
+pub const BACKLOG_MAX_BYTES: usize = 16 * 1024 * 1024;
 /// A client that writes its pipeline before it reads the replies blocks when this backlog is full. If then neither
 /// side makes progress for this long, the server continues as Redis does: it executes and reads on.
 pub const DEADLOCK_MS: u64 = 1000;
@@ -112,9 +112,7 @@ pub const PATTERN_MAX_BYTES: usize = 4096;
 pub const CLIENT_CHECK_SLICES: usize = 10;
 
 const _: () = assert!(
-    READ_MIN_BYTES <= READ_GROWTH_BYTES
-        && READ_GROWTH_BYTES <= READ_BYTES
-        && READ_BYTES <= INPUT_BACKLOG_BYTES
+    READ_MIN_BYTES <= READ_GROWTH_BYTES && READ_GROWTH_BYTES <= READ_BYTES && READ_BYTES <= BACKLOG_MAX_BYTES
 );
 /// Concurrent connections to the HTTP port. A further one displaces the oldest.
 pub const HTTP_CONNECTIONS_MAX: usize = 128;
@@ -292,8 +290,6 @@ pub const ADVERTISED_ADDRESS_PEERS_MAX: usize = 8;
 pub const BOOTSTRAP_MESSAGES_MAX: usize = 1024;
 /// Requests of one gateway connection that await replies of other nodes.
 pub const GATEWAY_PENDING_MAX: usize = 512;
-/// Bytes of requests queued on one upstream link. The last request may exceed the bound.
-pub const GATEWAY_UPSTREAM_BYTES: usize = 16 * 1024 * 1024;
 /// Requests of one gateway connection that may be in flight whatever the expected size of their replies.
 pub const GATEWAY_PENDING_MIN: usize = 4;
 /// Expected size of a reply before the first has arrived.
@@ -310,6 +306,8 @@ pub const GATEWAY_SYNCED_SCRIPTS_MAX: usize = 4096;
 pub const GATEWAY_UPSTREAM_REQUESTS: usize = 65_536;
 /// Longest reply that the gateway accepts from another node.
 pub const GATEWAY_REPLY_MAX_BYTES: usize = 1024 * 1024 * 1024;
+/// Size of the large values that one worker copies between slots at the same time. A larger one is copied alone.
+pub const GATEWAY_TRANSFER_BYTES: usize = 4 * 1024 * 1024;
 /// Retry interval of a request whose slot has no owner.
 pub const GATEWAY_RETRY_MS: u64 = 20;
 /// A request fails if its slot has no owner for this long.

@@ -7,7 +7,7 @@
 //! - [`params`]: the table of parameters; add a parameter there
 //! - [`param`]: a row of the table, and lookup by name
 //! - [`redis`]: settings that were written for Redis or Valkey
-//! - [`types`], [`choices`], [`persistence`]: value types, their parsing and printing
+//! - [`types`], [`choices`], [`persistence`], [`buffer_limits`]: value types, their parsing and printing
 //! - [`file`](mod@file), [`environment`]: the TOML file, and the variables
 //! - [`sources`]: precedence of flags, environment and file
 //! - `rules`: the prefix rules
@@ -16,6 +16,7 @@
 //! - [`store`]: the published snapshot, CONFIG GET and SET
 //! - [`container`]: name, memory limit and cores of this machine or container
 
+pub mod buffer_limits;
 pub mod choices;
 pub mod container;
 pub mod environment;

@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 
 use crate::base::format::FormatLevels;
 use crate::base::limits::{
-    BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX,
+    BACKLOG_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, READ_BYTES,
+    SHARDS_MAX,
 };
 use crate::base::rules::definition::RuleDefinitions;
 use crate::base::version::{REDIS_VERSION, RedisVersion};
+use crate::config::buffer_limits::{ClientsLimit, ScriptsLimit};
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
     LogFormat, LogLevel, TlsVersions, WriteAcks,
@@ -21,7 +23,7 @@ use crate::config::param::{self, Access, Param};
 use crate::config::persistence::{FileName, HostAndPort, SavePoints};
 use crate::config::secret::{Lines, Secret};
 use crate::config::types::{
-    BindAddress, ClientsLimit, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
+    BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
 };
 
 /// Maximum of most integer parameters of Redis.
@@ -150,7 +152,8 @@ parameters! {
         /// no limit. When it is reached, `maxmemory-policy` selects the keys to evict.
         maxmemory: MemoryLimit = Param::plain("maxmemory", "75%").mutable();
         /// Limit for the buffers, transactions, subscriptions, scripts and tracked keys of all clients together: bytes,
-        /// or a percentage of `maxmemory` but at least 64 MB. 0 for no limit. Beyond it, the largest clients are disconnected.
+        /// or a percentage of `maxmemory` but at least a quarter of it, within 16 to 64 MB. 0 for no limit. Beyond it, the
+        /// largest clients are disconnected.
         maxmemory_clients: ClientsLimit = Param::plain("maxmemory-clients", "10%").mutable();
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
@@ -207,8 +210,9 @@ parameters! {
         /// script that has not written.
         busy_reply_threshold: u64 = Param::integer("busy-reply-threshold", 0, i64::MAX, "5000")
             .alias(&["lua-time-limit"]).mutable();
-        /// Maximum memory for the scripts of one worker; a script that exceeds it is aborted with an error.
-        lua_memory_limit: u64 = Param::memory("lua-memory-limit", LUA_LIMIT_MIN, SIZE_MAX, "64mb").mutable();
+        /// Maximum memory for the scripts of one worker; a script that exceeds it is aborted with an error. `auto` is
+        /// a quarter of `maxmemory`, within 16 to 64 MB.
+        lua_memory_limit: ScriptsLimit = Param::memory("lua-memory-limit", LUA_LIMIT_MIN, SIZE_MAX, "auto").mutable();
     }
     "Event notification" {
         /// Keyspace events to publish: `K` for keyspace channels, `E` for keyevent channels, then classes out of
@@ -492,6 +496,20 @@ impl Config {
     /// The part of `maxmemory-clients` for cached scripts, and again for tracked keys; 0 for no limit.
     pub fn shared_limit_bytes(&self) -> u64 {
         self.clients_limit_bytes().div_ceil(4)
+    }
+
+    /// `lua-memory-limit` in bytes.
+    pub fn lua_limit_bytes(&self) -> u64 {
+        self.lua_memory_limit.bytes(self.maxmemory.bytes())
+    }
+
+    /// The bytes that may wait before backpressure begins: the unexecuted input of a client, its forwarded requests, and
+    /// those on one link. They stay far below `maxmemory-clients`, so that a long pipeline is slowed and not evicted.
+    pub fn backlog_bytes(&self) -> usize {
+        match self.shared_limit_bytes() as usize {
+            0 => BACKLOG_MAX_BYTES,
+            bytes => bytes.clamp(READ_BYTES, BACKLOG_MAX_BYTES),
+        }
     }
 
     /// Whether the cluster and the log name `tls-port`, and not `port`, as the port for clients.

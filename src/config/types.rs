@@ -331,54 +331,6 @@ impl Value for MemoryLimit {
     }
 }
 
-/// The value of `maxmemory-clients`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClientsLimit {
-    /// Bytes, or percent of `maxmemory`.
-    amount: u64,
-    is_percentage: bool,
-}
-
-impl ClientsLimit {
-    /// A percentage of a small `maxmemory` would not admit ordinary pipelines.
-    const PERCENTAGE_MIN_BYTES: u64 = 64 << 20;
-
-    /// The limit for this `maxmemory`; 0 for none.
-    pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
-        match self.is_percentage {
-            true if self.amount == 0 || maxmemory_bytes == 0 => 0,
-            true => (maxmemory_bytes / 100 * self.amount).max(Self::PERCENTAGE_MIN_BYTES),
-            false => self.amount,
-        }
-    }
-}
-
-impl Value for ClientsLimit {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        let share = text.strip_suffix('%').map(str::parse::<u64>);
-        self.amount = match (&share, parse_memory(text)) {
-            (Some(Ok(percent @ 0..=100)), _) => *percent,
-            (Some(Ok(_)), _) => {
-                return Err(InvalidValue::new("percentage argument must be less or equal to 100"));
-            }
-            (None, Some(bytes)) => bytes,
-            _ => {
-                return Err(InvalidValue::new("argument must be a memory or percent value"));
-            }
-        };
-        self.is_percentage = share.is_some();
-        Ok(())
-    }
-
-    fn print(&self, _: &ValueKind) -> String {
-        format!("{}{}", self.amount, if self.is_percentage { "%" } else { "" })
-    }
-
-    fn expects(_: &ValueKind) -> String {
-        String::from("a memory size or a percentage")
-    }
-}
-
 /// An address to listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BindAddress {

@@ -18,7 +18,7 @@ pub struct MalformedReply;
 /// Scan state of one reply.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyFramer {
-    /// Length of the part already scanned.
+    /// Length of the part already scanned. It includes all of a bulk string that has begun to arrive.
     scanned_bytes: usize,
     /// Elements still to scan.
     pending_elements: u64,
@@ -61,11 +61,7 @@ impl ReplyFramer {
                 b'$' | b'=' | b'!' => {
                     let end =
                         parse_count(text)?.checked_add(2).and_then(|bytes| header_end.checked_add(bytes));
-                    let end = end.ok_or(MalformedReply)?;
-                    if buf.len() < end {
-                        return Ok(None);
-                    }
-                    self.advance(end, 0)?;
+                    self.advance(end.ok_or(MalformedReply)?, 0)?;
                 }
                 b'*' | b'~' | b'>' if text == b"-1" => self.advance(header_end, 0)?,
                 b'*' | b'~' | b'>' => self.advance(header_end, parse_count(text)? as u64)?,
@@ -75,9 +71,24 @@ impl ReplyFramer {
             }
         }
         let length = self.scanned_bytes;
+        if buf.len() < length {
+            return Ok(None);
+        }
         self.scanned_bytes = 0;
         self.pending_elements = 1;
         Ok(Some(length))
+    }
+
+    /// Removes from an incomplete reply all that [`Self::find_end`] no longer needs. That then finds the end of the rest.
+    pub fn drop_scanned(&mut self, buf: &mut Vec<u8>) {
+        let scanned_bytes = self.scanned_bytes.min(buf.len());
+        buf.drain(..scanned_bytes);
+        self.scanned_bytes -= scanned_bytes;
+        // The text of these lines has no meaning here, but its last byte may be the CR.
+        if matches!(buf[..], [b'+' | b'-' | b',' | b'(', _, _, ..]) {
+            buf.drain(1..buf.len() - 1);
+            self.line_bytes = buf.len();
+        }
     }
 
     /// Moves on to `end`, behind an element or its header, which has `elements` of its own.
@@ -196,6 +207,13 @@ mod tests {
             }
             assert_eq!(framer.find_end(&stream), Ok(Some(reply.len())), "{}", reply.escape_ascii());
             assert_eq!(framer.find_end(&stream[reply.len()..]), Ok(Some(7)), "the next reply begins");
+            let mut rest = Vec::new();
+            for (at, byte) in reply.iter().enumerate() {
+                rest.push(*byte);
+                let end = (at + 1 == reply.len()).then_some(rest.len());
+                assert_eq!(framer.find_end(&rest), Ok(end), "{} dropped at {at}", reply.escape_ascii());
+                framer.drop_scanned(&mut rest);
+            }
         }
     }
 

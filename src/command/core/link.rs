@@ -27,6 +27,10 @@ const REFUSAL_TYPE: u8 = b'!';
 /// gateway does not wait.
 pub const PROVISIONAL: &[u8] = b">1\r\n";
 
+/// The error in place of a reply that is too large, where the connection must stay open.
+pub const REPLY_TOO_LARGE: Error =
+    Error::Fixed("ERR the command has run, but its reply exceeds maxmemory-clients");
+
 /// A client of the gateway, as fill leases need to know it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkClient {

@@ -174,7 +174,7 @@ fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: boo
         return Err(Error::NoScript);
     }
     let (keys, argv) = parse_keys_and_argv(args, 2, Error::NotAnInteger)?;
-    let limit_bytes = cx.worker.config().lua_memory_limit as usize;
+    let limit_bytes = cx.worker.config().lua_limit_bytes() as usize;
     let now_ns = cx.worker.last_end_ns;
     with_cache(cx, |cx, cache| {
         let script = match by_digest {
@@ -204,7 +204,7 @@ fn take_cache(worker: &mut WorkerState) -> Box<ScriptCache> {
 pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
     let mut cache = take_cache(worker);
     // The node that runs an invalid script reports the error.
-    drop(cache.by_body(hub, body, worker.config().lua_memory_limit as usize, worker.last_end_ns));
+    drop(cache.by_body(hub, body, worker.config().lua_limit_bytes() as usize, worker.last_end_ns));
     cache.report_memory(hub);
     worker.script_cache = Some(cache);
 }

@@ -87,7 +87,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         mut reply: Box<Reply>,
     ) -> Self {
         reply.set_proto(Proto::Resp2);
-        reply.set_limit(cx.worker.config().lua_memory_limit as usize);
+        reply.set_limit(cx.worker.config().lua_limit_bytes() as usize);
         cx.session.in_script = true;
         // The slot of the declared keys, whose shards are locked already.
         let entered_slots = cx.slot.into_iter().collect();
@@ -196,7 +196,12 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             missing_database::check(self.cx.hub, self.cx.session, command, args)?;
             restrictions::check_writable(self.cx.hub, spec)?;
         }
-        // A script that has begun to write runs to its end.
+        // Scripts that begin with a deletion, or that have `allow-oom`, would otherwise fill the memory without end.
+        let is_first_write = spec.has(WRITE) && !self.has_written;
+        if is_first_write && self.permissions.out_of_memory && self.cx.hub.keyspace.is_above_ceiling() {
+            return Err(Error::OutOfMemory);
+        }
+        // A script that has begun to write runs to its end, unless its own writes are too large (`data::growth`).
         if spec.has(DENYOOM) && !self.permissions.allow_oom && !self.has_written {
             if self.permissions.out_of_memory {
                 return Err(Error::OutOfMemory);

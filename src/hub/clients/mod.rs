@@ -180,6 +180,8 @@ pub struct Client {
     pub query_free_bytes: AtomicUsize,
     /// Replies that are not written yet, without the outbox.
     pub output_bytes: AtomicUsize,
+    /// The written part of their buffers.
+    pub output_sent_bytes: AtomicUsize,
     /// Memory of the commands queued by MULTI.
     pub queued_bytes: AtomicUsize,
     /// Lengths of the names of its subscriptions, of its watched keys, and of the arguments of a blocked command.
@@ -188,8 +190,12 @@ pub struct Client {
     /// Size of the prefixes of CLIENT TRACKING.
     pub prefix_bytes: AtomicUsize,
     pub blocked_bytes: AtomicUsize,
+    /// Requests and replies that the gateway holds for it.
+    pub gateway_bytes: AtomicUsize,
     /// The client's share of the sum for `maxmemory-clients`.
     counted_bytes: AtomicUsize,
+    /// On a link, the part of that share for unsent replies.
+    counted_reply_bytes: AtomicUsize,
     pub net_input_bytes: Count,
     pub net_output_bytes: Count,
     /// Number of executed requests.
@@ -225,12 +231,15 @@ impl Client {
             query_bytes: AtomicUsize::new(0),
             query_free_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),
+            output_sent_bytes: AtomicUsize::new(0),
             queued_bytes: AtomicUsize::new(0),
             subscribed_bytes: AtomicUsize::new(0),
             watched_bytes: AtomicUsize::new(0),
             prefix_bytes: AtomicUsize::new(0),
             blocked_bytes: AtomicUsize::new(0),
+            gateway_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
+            counted_reply_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),
             net_output_bytes: Count::default(),
             commands: Count::default(),

@@ -1,7 +1,7 @@
 //! Backpressure on clients that send requests without reading the replies.
 //!
 //! While more than `client-output-high-watermark` bytes of replies are unsent, the connection executes nothing
-//! and reads at most [`INPUT_BACKLOG_BYTES`]. Then the client's writes block. A client that writes its whole
+//! and reads at most [`Config::backlog_bytes`]. Then the client's writes block. A client that writes its whole
 //! pipeline before it reads would now wait forever, and so would the server. After [`DEADLOCK_MS`] without
 //! progress the bounds are therefore relaxed until the client has read all replies:
 //! - Requests run while at most [`DEADLOCK_OUTPUT_BYTES`] of replies are unsent. A lower
@@ -19,16 +19,14 @@ use tokio::time::{Sleep, sleep};
 use tracing::info;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
-use crate::base::limits::{
-    DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, INPUT_BACKLOG_BYTES, UNAUTHENTICATED_OUTPUT_BYTES,
-};
+use crate::base::limits::{DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
 use crate::command::core::context::WorkerLocal;
+use crate::command::core::link::REPLY_TOO_LARGE;
 use crate::config::Config;
 use crate::hub::clients::flag;
 use crate::hub::events::action::Cause;
-use crate::resp::error::Error;
 use crate::resp::output::OutputMark;
-use crate::resp::reply::Reply;
+use crate::resp::reply::{Proto, Reply};
 use crate::server::connection::scratch::Scratch;
 
 /// State of a connection whose client does not read.
@@ -52,6 +50,15 @@ impl Backpressure {
     }
 }
 
+/// Limits the next reply on a link from a gateway, whatever the replies to other clients before it. Returns its start.
+pub(super) fn begin_link_reply(worker: &WorkerLocal, reply: &mut Reply) -> OutputMark {
+    let limit_bytes = worker.state.config().clients_limit_bytes() as usize;
+    if limit_bytes != 0 {
+        reply.set_limit(reply.pending_bytes() + worker.hub.clients.memory.link_reply_room(limit_bytes));
+    }
+    reply.mark()
+}
+
 /// Replaces a reply that exceeds `maxmemory-clients` with an error on a link from a gateway, because other clients share
 /// that link. `mark` is the start of the reply, or `None` on any other connection.
 #[inline]
@@ -60,7 +67,7 @@ pub(super) fn keep_link_open(reply: &mut Reply, mark: Option<OutputMark>) {
     // Shared values are never truncated, but they count when the link is checked for eviction.
     reply.enforce_limit(mark);
     if reply.undo_truncation(mark) {
-        reply.error(&Error::Fixed("ERR the command has run, but its reply exceeds maxmemory-clients"));
+        reply.error(&REPLY_TOO_LARGE);
     }
 }
 
@@ -102,6 +109,7 @@ impl Connection {
             || self.movable.input.capacity() != 0
             || self.movable.unsent.is_some()
             || self.movable.session.transaction.is_some()
+            || self.pipeline.is_some() && self.guard.client.has_gateway_share()
     }
 
     /// Reports the connection's memory for `maxmemory-clients`, and its handshake for `auth-timeout`. The former may
@@ -123,6 +131,24 @@ impl Connection {
         !self.movable.session.authenticated && self.movable.blocked.is_none()
     }
 
+    /// Reads on while the next request must wait, up to [`Config::backlog_bytes`].
+    pub(super) fn read_backlog(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        budget: &mut TurnBudget,
+    ) -> NextStep {
+        let backlog_bytes = scratch.worker.state.config().backlog_bytes();
+        self.read_more(cx, scratch, budget, backlog_bytes)
+    }
+
+    /// An empty buffer for the reply to a request that runs outside of a batch.
+    pub(super) fn late_reply(&self, config: &Config, proto: Proto) -> Reply {
+        let mut reply = Reply::new(proto);
+        reply.set_limit(self.reply_limit_bytes(config));
+        reply
+    }
+
     /// Reads on while a request waits for its retry, to notice when the client leaves.
     #[cold]
     pub(super) fn read_while_paused(
@@ -136,7 +162,7 @@ impl Connection {
         } else if self.is_unauthenticated() {
             NextStep::Wait
         } else {
-            self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES)
+            self.read_backlog(cx, scratch, budget)
         }
     }
 
@@ -151,9 +177,9 @@ impl Connection {
         if self.is_unauthenticated() {
             return NextStep::Wait;
         }
-        if self.movable.input_ended || self.movable.input.len() - self.movable.consumed < INPUT_BACKLOG_BYTES
-        {
-            return self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES);
+        let backlog_bytes = scratch.worker.state.config().backlog_bytes();
+        if self.movable.input_ended || self.movable.input.len() - self.movable.consumed < backlog_bytes {
+            return self.read_backlog(cx, scratch, budget);
         }
         if self.movable.held.is_some() {
             // The client cannot read replies that wait for replicas.

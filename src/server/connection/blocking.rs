@@ -16,9 +16,10 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
-use crate::base::limits::{INPUT_BACKLOG_BYTES, MIGRATION_PAUSE_RETRY_MS};
+use crate::base::limits::MIGRATION_PAUSE_RETRY_MS;
 use crate::command::cluster::gateway::RemoteBlockingCommand;
 use crate::command::core::context::WorkerLocal;
+use crate::command::core::link::REPLY_TOO_LARGE;
 use crate::command::core::session::{Closing, ReplyMode, Session};
 use crate::command::dispatch::blocking::{self, ParkedCommand};
 use crate::command::dispatch::execute::{CommandOutcome, execute, record_timeout};
@@ -43,9 +44,10 @@ impl Connection {
         let Some((entry, slot)) = command else { return };
         let Some(waiter) = wait.waiter else { return };
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
+        let own_reply = self.late_reply(worker.state.config(), reply.proto());
         let parked = Box::new(ParkedCommand {
             session: mem::replace(&mut self.movable.session, placeholder),
-            reply: Reply::new(reply.proto()),
+            reply: own_reply,
             args: wait.args.unwrap_or(args),
             command: entry,
             slot,
@@ -102,7 +104,7 @@ impl Connection {
                 return if is_leaving && !blocked.is_offloaded {
                     NextStep::Close
                 } else {
-                    self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES)
+                    self.read_backlog(cx, scratch, budget)
                 };
             }
         }
@@ -145,7 +147,7 @@ impl Connection {
         self.movable.session.caching.has_override = false;
         self.guard.client.commands.add(1);
         match self.movable.session.reply_mode {
-            ReplyMode::On => self.output(scratch).append(reply),
+            ReplyMode::On => self.append_late_reply(scratch, reply),
             ReplyMode::Skip => self.movable.session.reply_mode = ReplyMode::On,
             ReplyMode::Off | ReplyMode::SkipNext => {}
         }
@@ -159,7 +161,7 @@ impl Connection {
         scratch.worker.refresh_now();
         self.movable.session = parked.session;
         self.movable.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
-        let mut reply = Reply::new(parked.reply.proto());
+        let mut reply = self.late_reply(scratch.worker.state.config(), parked.reply.proto());
         match execute(&mut scratch.worker, &mut self.movable.session, &mut reply, parked.args.as_args()) {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
             CommandOutcome::Retry => {
@@ -183,13 +185,13 @@ impl Connection {
                 self.movable.session.queue_ticket = None;
                 self.offload(&mut scratch.worker, &mut reply, parked.args);
                 if self.movable.blocked.is_none() {
-                    self.output(scratch).append(reply);
+                    self.append_late_reply(scratch, reply);
                     self.after_unblock(cx, scratch);
                 }
             }
             CommandOutcome::Done => {
                 self.movable.session.queue_ticket = None;
-                self.output(scratch).append(reply);
+                self.append_late_reply(scratch, reply);
                 self.after_unblock(cx, scratch);
             }
         }
@@ -200,8 +202,9 @@ impl Connection {
         scratch.worker.hub.clients.set_blocked(&self.guard.client, false);
     }
 
-    fn output<'a>(&'a mut self, scratch: &'a mut Scratch) -> &'a mut Reply {
-        reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol)
+    fn append_late_reply(&mut self, scratch: &mut Scratch, reply: Reply) {
+        let output = reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol);
+        if reply.exceeds_limit() { output.error(&REPLY_TOO_LARGE) } else { output.append(reply) }
     }
 
     fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {

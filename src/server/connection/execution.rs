@@ -89,7 +89,7 @@ impl Connection {
         let reply = reply_buffer(&mut unsent, output, self.movable.protocol);
         reply.set_limit(limit_bytes);
         if let Some(pipeline) = &mut self.pipeline {
-            pipeline.begin_batch(&worker.hub, reply, pause_bytes);
+            pipeline.begin_batch(worker, reply, pause_bytes);
         }
         // No limit wraps around to the largest one.
         let reply_bytes_max = pause_bytes.wrapping_sub(1).min(hard_bytes.wrapping_sub(1)).saturating_add(1);
@@ -245,7 +245,8 @@ impl Connection {
         if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
             return false;
         }
-        let link_mark = self.movable.session.link().is_some().then(|| reply.mark());
+        let link_mark =
+            self.movable.session.link().is_some().then(|| backpressure::begin_link_reply(worker, reply));
         if link_mark.is_some() && handle_message(&worker.hub, &mut self.movable.session, reply, args) {
             return true;
         }
@@ -265,7 +266,7 @@ impl Connection {
             }
             (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
             (CommandOutcome::Remote(slot), pipeline) => {
-                let pipeline = pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref()));
+                let pipeline = pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref(), &self.guard));
                 let raw = (input[0] == b'*').then_some(input);
                 let pool = &self.guard.context.upstreams;
                 let mut context =

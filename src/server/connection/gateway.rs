@@ -4,19 +4,18 @@
 use std::task::{Context, Waker};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
-use crate::base::limits::INPUT_BACKLOG_BYTES;
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::RemoteBlockingCommand;
 use crate::hub::clients::flag;
 use crate::resp::reply::Reply;
 use crate::server::connection::held::hold;
-use crate::server::connection::scratch::{Scratch, reply_buffer};
+use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 use crate::server::gateway::{GatewayContext, Pipeline};
 
 /// Creates the pipeline of a connection. The connection has its waker from the first poll on.
 #[cold]
-pub(super) fn new_pipeline(waker: Option<&Waker>) -> Box<Pipeline> {
-    Box::new(Pipeline::new(waker.unwrap_or(Waker::noop()).clone()))
+pub(super) fn new_pipeline(waker: Option<&Waker>, guard: &ClientGuard) -> Box<Pipeline> {
+    Box::new(Pipeline::new(waker.unwrap_or(Waker::noop()).clone(), &guard.context.hub, &guard.client))
 }
 
 impl Connection {
@@ -84,7 +83,7 @@ impl Connection {
             return Some(NextStep::Close);
         }
         // Reading also notices when the client disconnects.
-        Some(self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES))
+        Some(self.read_backlog(cx, scratch, budget))
     }
 
     /// Continues a blocking command on another node, after its slot has migrated there.

@@ -10,7 +10,7 @@
 //! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, `YIELD_AFTER_NS`, [`YIELD_AFTER_READS`] reads or
 //!   [`YIELD_AFTER_WRITES`] writes. So a long pipeline does not delay the worker's other clients.
 //! - While more than `client-output-high-watermark` bytes of replies are unsent, no request is executed, and at
-//!   most `INPUT_BACKLOG_BYTES` of input are read. `backpressure` relaxes both bounds for a client that sends on
+//!   most `Config::backlog_bytes` of input are read. `backpressure` relaxes both bounds for a client that sends on
 //!   without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
 
@@ -177,7 +177,7 @@ impl Connection {
             self.waker = Some(cx.waker().clone());
             self.guard.client.set_waker(cx.waker().clone());
             if self.guard.client.has(flag::GATEWAY) && self.pipeline.is_none() {
-                self.pipeline = Some(new_pipeline(self.waker.as_ref()));
+                self.pipeline = Some(new_pipeline(self.waker.as_ref(), &self.guard));
             }
         }
     }
@@ -386,6 +386,7 @@ impl Connection {
                 if self.movable.unsent.take().is_some() {
                     self.backpressure = Backpressure::Normal;
                     self.guard.client.output_bytes.store(0, Ordering::Relaxed);
+                    self.guard.client.output_sent_bytes.store(0, Ordering::Relaxed);
                 }
             }
             Poll::Ready(Err(error)) => {
@@ -401,9 +402,10 @@ impl Connection {
     #[cold]
     fn keep_unsent(&mut self, scratch: &mut Scratch, remaining_bytes: usize, has_progress: bool) {
         let Scratch { worker, output, .. } = scratch;
-        self.movable.unsent.get_or_insert_with(|| Box::new(mem::take(output)));
+        let unsent = self.movable.unsent.get_or_insert_with(|| Box::new(mem::take(output)));
         let client = &self.guard.client;
         client.output_bytes.store(remaining_bytes, Ordering::Relaxed);
+        client.output_sent_bytes.store(unsent.sent_bytes(), Ordering::Relaxed);
         if has_progress {
             self.backpressure.on_progress();
         }

@@ -23,8 +23,7 @@ impl Connection {
         let Some((entry, slot)) = worker.state.waiting_command.take() else { return };
         let waiter = Waiter::for_offload(&self.guard.client);
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
-        let mut own_reply = Reply::new(reply.proto());
-        own_reply.set_limit(self.reply_limit_bytes(worker.state.config()));
+        let own_reply = self.late_reply(worker.state.config(), reply.proto());
         let parked = Box::new(ParkedCommand {
             session: mem::replace(&mut self.movable.session, placeholder),
             reply: own_reply,

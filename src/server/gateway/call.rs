@@ -1,16 +1,20 @@
 //! Requests to other nodes: their results, and the notification of the client that waits for them.
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::Waker;
 
 use crate::base::limits::GATEWAY_REPLY_GUESS_BYTES;
-use crate::command::core::link::Refusal;
+use crate::command::core::link::{REPLY_TOO_LARGE, Refusal};
+use crate::server::gateway::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
 
 /// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client share it.
-#[derive(Debug)]
 pub struct ReplyNotifier {
     waker: Waker,
+    pub account: Rc<Account>,
+    /// A pending request will copy its replies, to merge them or to send them on.
+    pub copies_replies: Cell<bool>,
     /// A request has failed or was refused.
     pub has_failures: Cell<bool>,
     /// Size of the replies that the client has not taken yet.
@@ -21,14 +25,21 @@ pub struct ReplyNotifier {
 
 impl ReplyNotifier {
     /// Creates the notifier of the task that `waker` wakes.
-    pub fn new(waker: Waker) -> Rc<Self> {
+    pub fn new(waker: Waker, account: Rc<Account>) -> Rc<Self> {
         let expected_bytes = Cell::new(GATEWAY_REPLY_GUESS_BYTES);
         Rc::new(Self {
             waker,
+            account,
+            copies_replies: Cell::new(false),
             has_failures: Cell::new(false),
             buffered_bytes: Cell::new(0),
             expected_reply_bytes: expected_bytes,
         })
+    }
+
+    /// The longest further reply that the client has room for.
+    pub fn room_bytes(&self) -> usize {
+        self.account.room_bytes(self.copies_replies.get())
     }
 
     fn note_reply(&self, length: usize) {
@@ -44,10 +55,9 @@ impl ReplyNotifier {
 }
 
 /// Result of a forwarded request.
-#[derive(Debug)]
 pub enum CallOutcome {
     Pending,
-    Reply(Vec<u8>),
+    Reply(PartReply),
     /// The node does not serve the slot now, and has not executed the request.
     Refused(Refusal),
     /// The upstream failed before any byte of the request was sent.
@@ -57,10 +67,11 @@ pub enum CallOutcome {
 }
 
 /// Forwarded request that the client waits for.
-#[derive(Debug)]
 pub struct UpstreamCall {
     notifier: Rc<ReplyNotifier>,
     outcome: RefCell<CallOutcome>,
+    /// The part of a long reply that has arrived.
+    arrived: Cell<Charge>,
 }
 
 impl Drop for UpstreamCall {
@@ -72,7 +83,11 @@ impl Drop for UpstreamCall {
 impl UpstreamCall {
     /// Creates a request without a result.
     pub fn new(notifier: &Rc<ReplyNotifier>) -> Rc<Self> {
-        Rc::new(Self { notifier: Rc::clone(notifier), outcome: RefCell::new(CallOutcome::Pending) })
+        Rc::new(Self {
+            notifier: Rc::clone(notifier),
+            outcome: RefCell::new(CallOutcome::Pending),
+            arrived: Cell::default(),
+        })
     }
 
     /// Takes the result and leaves `Pending`.
@@ -85,7 +100,7 @@ impl UpstreamCall {
     }
 
     /// Takes the reply, unless the request has failed or was refused.
-    pub fn take_reply(&self) -> Option<Vec<u8>> {
+    pub fn take_reply(&self) -> Option<PartReply> {
         if !matches!(&*self.outcome.borrow(), CallOutcome::Reply(_)) {
             return None;
         }
@@ -100,8 +115,32 @@ impl UpstreamCall {
         matches!(*self.outcome.borrow(), CallOutcome::Lost)
     }
 
+    /// Counts the `bytes` of an incomplete reply. Returns false if the reply must be dropped.
+    pub fn count_arrived(self: &Rc<Self>, bytes: usize) -> bool {
+        drop(self.arrived.take());
+        // A client that has left no longer holds the call.
+        let is_kept = Rc::strong_count(self) > 1 && bytes <= self.notifier.room_bytes();
+        if is_kept {
+            self.arrived.set(Charge::new(&self.notifier.account, bytes));
+        }
+        self.notifier.account.report();
+        is_kept
+    }
+
+    /// Completes the request with a reply, or with an error if the client has no room for it.
+    pub fn complete_with(&self, reply: Cow<'_, [u8]>) {
+        drop(self.arrived.take());
+        let reply = if reply.len() <= SHORT_REPLY_BYTES || reply.len() <= self.notifier.room_bytes() {
+            PartReply::new(&self.notifier.account, reply.into_owned())
+        } else {
+            PartReply::short(format!("-{REPLY_TOO_LARGE}\r\n"))
+        };
+        self.complete(CallOutcome::Reply(reply));
+    }
+
     /// Sets the result and wakes the client.
     pub fn complete(&self, outcome: CallOutcome) {
+        drop(self.arrived.take());
         match &outcome {
             CallOutcome::Reply(reply) => self.notifier.note_reply(reply.len()),
             _ => self.notifier.has_failures.set(true),

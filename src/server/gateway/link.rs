@@ -4,6 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use bytes::Bytes;
+
 use crate::cluster::slot_table::Member;
 use crate::command::core::link::LinkMessage;
 use crate::command::core::session::Session;
@@ -30,7 +32,7 @@ pub struct Caller {
     pub user_id: u64,
     is_restricted: bool,
     /// The encoded [`LinkMessage::Caller`].
-    pub message: Vec<u8>,
+    pub message: Bytes,
 }
 
 impl Caller {
@@ -44,7 +46,12 @@ impl Caller {
             let mut message = Vec::new();
             LinkMessage::Caller { user, address: &session.client.peer, is_restricted }
                 .encode_into(&mut message);
-            Rc::new(Self { user: user.to_owned(), user_id: session.user_id(), is_restricted, message })
+            Rc::new(Self {
+                user: user.to_owned(),
+                user_id: session.user_id(),
+                is_restricted,
+                message: message.into(),
+            })
         }))
     }
 }

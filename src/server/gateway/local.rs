@@ -5,19 +5,27 @@ use std::sync::Arc;
 use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::command::cluster::gateway::handle_message;
 use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::Refusal;
+use crate::command::core::link::{REPLY_TOO_LARGE, Refusal};
 use crate::command::core::session::Session;
 use crate::command::dispatch::execute::{CommandOutcome, execute};
 use crate::command::transaction;
 use crate::hub::clients::{Client, flag};
+use crate::hub::events::action::Cause;
 use crate::resp::reply::{Proto, Reply};
 use crate::resp::reply_framing::ReplyFramer;
 use crate::resp::request::{RequestLimits, Scan, Scanner};
+use crate::server::gateway::account::PartReply;
+use crate::server::gateway::call::ReplyNotifier;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::RequestPart;
 
 /// Runs a part as a link to this node would. Returns `None` if the slot is not served here now.
-pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &RequestPart) -> Option<Vec<u8>> {
+pub fn run_locally(
+    context: &mut GatewayContext<'_>,
+    proto: Proto,
+    part: &RequestPart,
+    notifier: &ReplyNotifier,
+) -> Option<PartReply> {
     let mut session = Session::for_link(Arc::clone(&context.session.client));
     session.db = part.target.database();
     session.no_touch = context.session.no_touch;
@@ -29,6 +37,7 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
         link.script_user = user.map(|user| user.name.as_str().into());
     }
     let mut reply = Reply::new(proto);
+    reply.set_limit(notifier.room_bytes());
     let mut scanner = Scanner::new();
     let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
     let mut at = 0;
@@ -50,14 +59,28 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
             return None;
         }
         at += consumed_bytes;
+        let may_have_messages = session.client.has(flag::TRACKING | flag::PUBSUB);
+        if reply.exceeds_limit() {
+            if may_have_messages {
+                // The client must not miss the messages behind the reply without notice.
+                context.worker.hub.record_cut_off(
+                    &session.client,
+                    Cause::ClientsMemory,
+                    reply.pending_bytes(),
+                );
+                context.worker.hub.clients.evict_client(&session.client);
+            }
+            reply.discard();
+            reply.error(&REPLY_TOO_LARGE);
+        }
         last.clear();
         reply.take_into(&mut last);
-        if session.client.has(flag::TRACKING | flag::PUBSUB) {
+        if may_have_messages {
             queue_messages(context.worker, &session.client, &mut last);
         }
         is_refused |= Refusal::decode(&last).is_some();
     }
-    (!is_refused).then_some(last)
+    (!is_refused).then(|| PartReply::new(&notifier.account, last))
 }
 
 /// Queues the messages behind the reply for the client, because the reply may become a part of another one.

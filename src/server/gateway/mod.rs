@@ -19,15 +19,17 @@
 //! Modules:
 //! - `pipeline`: the forwarded requests of one client, in order.
 //! - `pending`: one forwarded request and its parts.
+//! - `account`: the memory that the gateway holds for a client.
 //! - `retry`: the decision between a retry and an error.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
-//! - `link`, `upstream`, `pool`: connections to other nodes.
+//! - `link`, `upstream`, `reply_buffer`, `pool`: connections to other nodes.
 //! - `context`, `call`: access to the worker, and the result of a request.
 //! - `script_sync`: scripts that other nodes lack.
 //! - `feeds`: invalidations of other nodes, for clients that cache keys.
 //! - `transfer`: RENAME, COPY and MOVE between two slots.
 
+mod account;
 mod call;
 mod context;
 mod feeds;
@@ -37,6 +39,7 @@ mod pending;
 mod pipeline;
 mod pool;
 mod remote_blocking;
+mod reply_buffer;
 mod retry;
 mod script_sync;
 mod transfer;

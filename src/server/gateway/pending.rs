@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use crate::base::rng::Rng;
@@ -13,30 +14,31 @@ use crate::command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::resp::reply::Reply;
+use crate::server::gateway::account::{Account, Charge, PartReply};
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
 use crate::server::gateway::link::Caller;
 use crate::server::gateway::upstream::Upstream;
 
 /// Approximate size of the message that precedes a part whose keys are cached.
 const TRACK_REQUEST_BYTES: usize = 80;
+/// Memory of a part beside its request and its reply, also in its upstream.
+const PART_BYTES: usize = 384;
 
 /// State of a part.
-#[derive(Debug)]
 pub enum PartState {
     Unsent,
     /// Waits for an earlier request of the same slot before it is sent again.
     Deferred,
     Sent(Rc<UpstreamCall>),
-    Done(Vec<u8>),
+    Done(PartReply),
 }
 
 /// One or more requests to one node.
-#[derive(Debug)]
 pub struct RequestPart {
     pub target: PartTarget,
     /// Address of the owner that a refusal has named.
     pub moved_to: Option<SocketAddr>,
-    pub bytes: Box<[u8]>,
+    pub bytes: Bytes,
     /// Number of requests in `bytes`.
     pub requests: u32,
     pub state: PartState,
@@ -56,13 +58,13 @@ pub struct RequestPart {
 
 impl From<PlannedPart> for RequestPart {
     fn from(part: PlannedPart) -> Self {
-        Self::new(part.target, part.bytes.into_boxed_slice(), part.requests)
+        Self::new(part.target, part.bytes.into_boxed_slice().into(), part.requests)
     }
 }
 
 impl RequestPart {
     /// Creates an unsent part.
-    pub fn new(target: PartTarget, bytes: Box<[u8]>, requests: u32) -> Self {
+    pub fn new(target: PartTarget, bytes: Bytes, requests: u32) -> Self {
         let state = PartState::Unsent;
         Self {
             target,
@@ -103,7 +105,7 @@ impl RequestPart {
                 let mut bytes = Vec::with_capacity(self.bytes.len() + TRACK_REQUEST_BYTES);
                 LinkMessage::TrackFor(id).encode_into(&mut bytes);
                 bytes.extend_from_slice(&self.bytes);
-                upstream.send(notifier, &bytes, self.requests + 1)
+                upstream.send(notifier, &bytes.into(), self.requests + 1)
             }
         };
         self.state = PartState::Sent(call);
@@ -112,7 +114,7 @@ impl RequestPart {
     /// Reply of a completed part.
     pub fn reply(&self) -> Option<&[u8]> {
         match &self.state {
-            PartState::Done(reply) => Some(reply),
+            PartState::Done(reply) => Some(&reply.bytes),
             _ => None,
         }
     }
@@ -148,6 +150,8 @@ pub struct PendingRequest {
     pub kind: RequestKind,
     /// Replies to later requests that ran on this node.
     pub deferred_output: Reply,
+    /// All its memory except the replies to its present parts.
+    pub charge: Charge,
 }
 
 impl PendingRequest {
@@ -162,6 +166,7 @@ impl PendingRequest {
             suppress_reply: false,
             kind,
             deferred_output: Reply::default(),
+            charge: Charge::default(),
         }
     }
 
@@ -170,18 +175,27 @@ impl PendingRequest {
         Self::new(kind, smallvec![part], MergeRule::AsIs, writes)
     }
 
+    /// Counts its parts for the client, and those that will be sent `later`.
+    pub fn charge_parts<'a>(&mut self, account: &Rc<Account>, later: impl Iterator<Item = &'a PlannedPart>) {
+        let lengths =
+            self.parts.iter().map(|part| part.bytes.len()).chain(later.map(|part| part.bytes.len()));
+        self.charge.add(account, lengths.map(|length| PART_BYTES + length).sum());
+    }
+
     /// Writes the merged reply and the output that follows it. All parts must be done.
     pub fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
         for part in &mut self.parts {
             if let PartState::Done(reply) = &mut part.state
                 && reply.starts_with(PROVISIONAL)
             {
-                reply.drain(..PROVISIONAL.len());
+                reply.bytes.drain(..PROVISIONAL.len());
             }
         }
         if !self.suppress_reply {
             match (&self.merge, self.parts.first_mut().map(|part| &mut part.state)) {
-                (MergeRule::AsIs, Some(PartState::Done(reply))) => out.relay_owned(std::mem::take(reply)),
+                (MergeRule::AsIs, Some(PartState::Done(reply))) => {
+                    out.relay_owned(std::mem::take(&mut reply.bytes))
+                }
                 _ => self.write_merged(rng, out),
             }
         }
@@ -198,11 +212,15 @@ impl PendingRequest {
 
     /// Ends a round of a command on all slots, whose parts must be done. Returns whether slots are missing, and the
     /// request has new parts to send for them.
-    pub fn begin_next_round(&mut self, worker: &WorkerLocal, client: &Client) -> bool {
+    pub fn begin_next_round(&mut self, worker: &WorkerLocal, client: &Client, account: &Rc<Account>) -> bool {
         let Some(coverage) = &mut self.coverage else { return false };
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
-        if !coverage.end_round(replies, &view, worker.state.clock.wall_ms()) {
+        let is_missing_slots = coverage.end_round(replies.clone(), &view, worker.state.clock.wall_ms());
+        // The coverage has copied the results.
+        self.charge.add(account, replies.map(<[u8]>::len).sum());
+        self.parts.clear();
+        if !is_missing_slots {
             coverage.record_removal(&worker.hub, client);
             return false;
         }

@@ -8,9 +8,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use ahash::RandomState;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
-use crate::base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS};
+use crate::base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
 use crate::cluster::slot_table::Member;
 use crate::hub::Hub;
 use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
@@ -29,6 +29,8 @@ pub struct UpstreamPool {
     /// 0 once another thread has taken the clients over.
     spare_max: Cell<usize>,
     opened: Notify,
+    /// One permit for each byte of the large values that this worker copies between slots.
+    pub(super) transfer_bytes: Semaphore,
 }
 
 impl UpstreamPool {
@@ -42,6 +44,7 @@ impl UpstreamPool {
             spare: RefCell::default(),
             spare_max: Cell::new(GATEWAY_SPARE_UPSTREAMS),
             opened: Notify::new(),
+            transfer_bytes: Semaphore::new(GATEWAY_TRANSFER_BYTES),
         }
     }
 

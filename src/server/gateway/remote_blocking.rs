@@ -20,6 +20,7 @@ use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
 use crate::resp::error::Error;
+use crate::server::gateway::account::PartReply;
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::link::Caller;
@@ -45,7 +46,7 @@ impl DedicatedUpstream {
     /// Opens the upstream and asks for its client id.
     pub fn open(pool: &UpstreamPool, notifier: &Rc<ReplyNotifier>, key: UpstreamKey) -> Self {
         let upstream = pool.dedicated_upstream(key, Purpose::Blocking);
-        let id_request = upstream.send(notifier, CLIENT_ID_REQUEST, 1);
+        let id_request = upstream.send(notifier, &CLIENT_ID_REQUEST.into(), 1);
         Self { upstream, client_id: None, id_request }
     }
 
@@ -171,9 +172,9 @@ impl RemoteBlock {
             self.command.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(now_ms)),
         );
         let send_request =
-            |(at, request): (usize, Vec<u8>)| (at, dedicated.upstream.send(notifier, &request, 1));
+            |(at, request): (usize, Vec<u8>)| (at, dedicated.upstream.send(notifier, &request.into(), 1));
         self.last_id_requests = self.command.last_id_requests().into_iter().map(send_request).collect();
-        dedicated.upstream.send(notifier, &self.command.request(now_ms), 1)
+        dedicated.upstream.send(notifier, &self.command.request(now_ms).into(), 1)
     }
 
     /// Unblocks the client if its ACL user may no longer run the command. The other node cannot check that, because a
@@ -193,7 +194,7 @@ impl RemoteBlock {
 
     /// The final state of the request if the user has lost the permission. The command must not be sent again then.
     pub fn denied_state(&self) -> Option<PartState> {
-        self.denial.as_ref().map(|error| PartState::Done(format!("-{error}\r\n").into_bytes()))
+        self.denial.as_ref().map(|error| PartState::Done(PartReply::short(format!("-{error}\r\n"))))
     }
 
     /// Replaces the reply of a finished request by NOPERM, if the user has lost the permission during the wait. An element
@@ -223,7 +224,7 @@ impl RemoteBlock {
         if let Some(call) = &self.unblock_request {
             let Some(reply) = call.take_reply() else { return false };
             self.unblock_request = None;
-            self.unblock_was_early = reply == b":0\r\n";
+            self.unblock_was_early = reply.bytes == b":0\r\n";
             if !self.unblock_was_early {
                 self.unblock_reason = None;
             }
@@ -234,7 +235,7 @@ impl RemoteBlock {
         }
         if let Some(id) = dedicated.client_id() {
             let upstream = pool.shared_upstream(dedicated.upstream.key());
-            self.unblock_request = Some(upstream.send(notifier, &unblock_request(id, reason), 1));
+            self.unblock_request = Some(upstream.send(notifier, &unblock_request(id, reason).into(), 1));
         }
         false
     }

@@ -8,6 +8,7 @@ use crate::command::core::link::Refusal;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::resp::reply::Proto;
+use crate::server::gateway::account::PartReply;
 use crate::server::gateway::call::CallOutcome;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 
@@ -32,14 +33,14 @@ impl RetryPolicy<'_> {
         let now_ms = worker.state.now_ms;
         match (self.kind, &outcome) {
             // The keys are not watched now, so the next EXEC does nothing.
-            (RequestKind::Watch, _) => return PartState::Done(OK.to_vec()),
+            (RequestKind::Watch, _) => return PartState::Done(PartReply::short(OK)),
             (_, CallOutcome::Lost) if self.writes => {
                 increment(&worker.hub.cluster.gateway.errors);
-                return PartState::Done(REPLY_LOST.to_vec());
+                return PartState::Done(PartReply::short(REPLY_LOST));
             }
             (RequestKind::ExecAfterWatch, _) => {
                 let null: &[u8] = if self.proto == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
-                return PartState::Done(null.to_vec());
+                return PartState::Done(PartReply::short(null));
             }
             (RequestKind::Plain | RequestKind::Script | RequestKind::Blocking, _) => {}
         }
@@ -69,7 +70,7 @@ impl RetryPolicy<'_> {
                 }
                 _ => UNREACHABLE.to_vec(),
             };
-            return PartState::Done(reply);
+            return PartState::Done(PartReply::short(reply));
         }
         PartState::Unsent
     }
@@ -79,7 +80,7 @@ impl RetryPolicy<'_> {
 pub fn fail_unanswered(hub: &Hub, request: &mut PendingRequest) {
     for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
         increment(&hub.cluster.gateway.errors);
-        part.state = PartState::Done(REPLY_LOST.to_vec());
+        part.state = PartState::Done(PartReply::short(REPLY_LOST));
     }
 }
 
@@ -101,7 +102,7 @@ pub fn fail_overtaken_reads<'a>(
                 lost.insert(slot);
             } else if lost.contains(slot) {
                 increment(&worker.hub.cluster.gateway.errors);
-                part.state = PartState::Done(REPLY_LOST.to_vec());
+                part.state = PartState::Done(PartReply::short(REPLY_LOST));
             }
         }
     }

@@ -3,22 +3,31 @@
 //! A task of its own executes the steps of [`KeyTransfer`], also if the client disconnects. Attempts end
 //! [`GATEWAY_RETRY_MAX_MS`] after the first one that failed. After a lost connection the result of a write is
 //! unknown, so that the client gets an error.
+//!
+//! The value counts for the client as long as the task holds it. Large values wait for their turn, so that many clients do
+//! not exceed `maxmemory-clients` together.
 
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::base::limits::{GATEWAY_RETRY_MAX_MS, GATEWAY_RETRY_MS, MIGRATION_PAUSE_MAX_MS};
+use crate::base::limits::{
+    GATEWAY_READ_BYTES, GATEWAY_RETRY_MAX_MS, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES,
+    MIGRATION_PAUSE_MAX_MS,
+};
 use crate::base::slot::Slot;
 use crate::cluster::routing::SlotLocation;
-use crate::command::cluster::gateway::{KeyTransfer, SourceValue};
+use crate::command::cluster::gateway::{KeyTransfer, SourceValue, read_integer};
+use crate::command::core::link::REPLY_TOO_LARGE;
 use crate::hub::cluster::counters::increment;
 use crate::resp::error::Error;
 use crate::resp::reply::Proto;
+use crate::server::gateway::account::{Charge, PartReply};
 use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::retry::REPLY_LOST;
@@ -29,6 +38,8 @@ const NOT_COMPLETED: &[u8] = b"-TRYAGAIN The gateway could not complete the comm
     of it\r\n";
 const TOO_LARGE: &[u8] =
     b"-ERR The value exceeds proto-max-bulk-len, so it cannot be copied to another slot\r\n";
+const NO_ROOM: &[u8] =
+    b"-ERR The value does not fit into maxmemory-clients, so it cannot be copied to another slot\r\n";
 
 /// Reason why a step has no result.
 enum StepError {
@@ -47,11 +58,14 @@ pub fn start(pool: &Rc<UpstreamPool>, client: &Rc<ReplyNotifier>, transfer: KeyT
     let pool = Rc::clone(pool);
     let call = UpstreamCall::new(client);
     let result = Rc::clone(&call);
+    let account = Rc::clone(&client.account);
     spawn_local(async move {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-        let notifier = ReplyNotifier::new(waker);
-        let mut run = TransferRun { pool: &pool, notifier, transfer, source: None, has_written: false };
-        result.complete(CallOutcome::Reply(run.finish().await));
+        let notifier = ReplyNotifier::new(waker, account);
+        notifier.copies_replies.set(true);
+        let mut run =
+            TransferRun { pool: &pool, notifier, transfer, source: None, turn: None, has_written: false };
+        result.complete(CallOutcome::Reply(PartReply::short(run.finish().await)));
     });
     call
 }
@@ -62,6 +76,8 @@ struct TransferRun<'a> {
     transfer: KeyTransfer,
     /// Connection that watches the source.
     source: Option<Watcher>,
+    /// The worker's permission to hold a large value.
+    turn: Option<SemaphorePermit<'a>>,
     /// An attempt has written the destination.
     has_written: bool,
 }
@@ -95,14 +111,19 @@ impl TransferRun<'_> {
         let key = upstream_key(self.pool, self.transfer.source_slot()).await?;
         let known = self.source.take().filter(|known| known.key() == key && !known.is_closed());
         let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(key)));
+        if self.turn.is_none() {
+            let size =
+                read_result(&source.send(&self.notifier, &self.transfer.size_request().into(), 1)).await?;
+            let bytes = read_integer(&size).unwrap_or(0).clamp(0, GATEWAY_TRANSFER_BYTES as i64);
+            if bytes > GATEWAY_READ_BYTES as i64 {
+                self.turn = self.pool.transfer_bytes.acquire_many(bytes as u32).await.ok();
+            }
+        }
         let [watch, dump, expires_at] =
-            self.transfer.read_requests().map(|request| source.send(&self.notifier, &request, 1));
-        // Reading changes nothing, so it may be repeated.
-        let read = async { Ok((result(&watch).await?, result(&dump).await?, result(&expires_at).await?)) };
-        let (_, payload, expires_at) = read.await.map_err(|error| match error {
-            StepError::Lost => StepError::Retry,
-            other => other,
-        })?;
+            self.transfer.read_requests().map(|request| source.send(&self.notifier, &request.into(), 1));
+        read_result(&watch).await?;
+        let payload = read_result(&dump).await?;
+        let expires_at = read_result(&expires_at).await?;
         let Some(value) = SourceValue::parse(&payload, &expires_at) else {
             if self.transfer.removes_source() {
                 // A missing key may have a fill lease or a stale value, which would bring it back.
@@ -122,7 +143,9 @@ impl TransferRun<'_> {
         let destination =
             self.pool.script_upstream(upstream_key(self.pool, self.transfer.destination_slot()).await?);
         let request = self.transfer.write_request(&value, self.has_written);
-        result(&destination.send(&self.notifier, &request, 1)).await.map_err(|error| match error {
+        drop(payload);
+        let _charge = Charge::new(&self.notifier.account, request.len());
+        result(&destination.send(&self.notifier, &request.into(), 1)).await.map_err(|error| match error {
             StepError::Failed(reply) => StepError::Failed(self.transfer.write_failure(reply)),
             other => other,
         })?;
@@ -140,7 +163,7 @@ async fn confirm(
     notifier: &Rc<ReplyNotifier>,
     transfer: &KeyTransfer,
 ) -> Result<(), StepError> {
-    let reply = result(&source.send(notifier, &transfer.confirm_requests(), 3)).await?;
+    let reply = result(&source.send(notifier, &transfer.confirm_requests().into(), 3)).await?;
     if reply.starts_with(b"*-1") { Err(StepError::Changed) } else { Ok(()) }
 }
 
@@ -159,14 +182,25 @@ async fn upstream_key(pool: &UpstreamPool, slot: Slot) -> Result<UpstreamKey, St
     Ok(UpstreamKey { address, proto: Proto::Resp2, database: slot.database() })
 }
 
+/// As [`result`], for a step that changes nothing, and so may be repeated.
+async fn read_result(call: &UpstreamCall) -> Result<PartReply, StepError> {
+    result(call).await.map_err(|error| match error {
+        StepError::Lost => StepError::Retry,
+        StepError::Failed(reply) if reply == format!("-{REPLY_TOO_LARGE}\r\n").as_bytes() => {
+            StepError::Failed(NO_ROOM.to_vec())
+        }
+        other => other,
+    })
+}
+
 /// Waits for the reply to a step.
-async fn result(call: &UpstreamCall) -> Result<Vec<u8>, StepError> {
+async fn result(call: &UpstreamCall) -> Result<PartReply, StepError> {
     let outcome = poll_fn(|_| match call.take() {
         CallOutcome::Pending => Poll::Pending,
         outcome => Poll::Ready(outcome),
     });
     match outcome.await {
-        CallOutcome::Reply(reply) if reply.starts_with(b"-") => Err(StepError::Failed(reply)),
+        CallOutcome::Reply(reply) if reply.starts_with(b"-") => Err(StepError::Failed(reply.to_vec())),
         CallOutcome::Reply(reply) => Ok(reply),
         CallOutcome::Lost => Err(StepError::Lost),
         CallOutcome::Refused(_) | CallOutcome::Unsent | CallOutcome::Pending => Err(StepError::Retry),

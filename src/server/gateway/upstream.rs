@@ -15,13 +15,14 @@
 //! [`GATEWAY_RESPONSE_TIMEOUT_MS`] later than the command's timeout. An upstream for scripts may be silent
 //! while its node is a member.
 //!
-//! Bounds: [`GATEWAY_UPSTREAM_BYTES`] and [`GATEWAY_UPSTREAM_REQUESTS`] pending, [`GATEWAY_REPLY_MAX_BYTES`]
-//! for a reply, and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
+//! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, the room of its client for a reply (see
+//! `account`), and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -29,25 +30,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::spawn_local;
 use tracing::debug;
 
 use crate::base::limits::{
-    GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_REPLY_MAX_BYTES,
-    GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM,
-    GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_BYTES, GATEWAY_UPSTREAM_REQUESTS,
-    YIELD_AFTER_READS,
+    GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_RESPONSE_TIMEOUT_MS,
+    GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX,
+    GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
 };
 use crate::base::slot::Slot;
 use crate::command::core::link::{LinkClient, LinkMessage, Refusal};
 use crate::hub::Hub;
 use crate::hub::scripting::cache::ScriptDigest;
 use crate::resp::args::OwnedArgs;
+use crate::resp::output::Output;
 use crate::resp::reply::Proto;
-use crate::resp::reply_framing::ReplyFramer;
+use crate::server::gateway::account::PartReply;
 use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::server::gateway::link::{Caller, connect};
+use crate::server::gateway::reply_buffer::ReplyBuffer;
 use crate::server::net::link::LinkSocket;
 use crate::server::yield_task::yield_task;
 
@@ -116,12 +119,10 @@ struct UpstreamWait {
 #[derive(Default)]
 struct UpstreamState {
     purpose: Purpose,
-    /// Requests that were not written completely.
-    output: Vec<u8>,
-    /// Number of bytes of `output` that were written.
-    written: usize,
+    /// Requests that were not written yet. Long ones share their bytes with their parts.
+    output: Output,
     /// Position of the start of `output` in the stream.
-    output_start: u64,
+    written_bytes: u64,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     waker: Option<Waker>,
@@ -161,12 +162,12 @@ impl Upstream {
             ..UpstreamState::default()
         };
         if key.proto == Proto::Resp3 {
-            state.push(None, HELLO_3, 1);
+            state.push(None, &Bytes::from_static(HELLO_3), 1);
         }
         if key.database != 0 {
             let mut select = Vec::new();
             OwnedArgs::from_slices(&["SELECT", &key.database.to_string()]).as_args().encode_into(&mut select);
-            state.push(None, &select, 1);
+            state.push(None, &select.into(), 1);
         }
         if purpose == Purpose::Requests {
             state.push_message(LinkMessage::Share);
@@ -192,10 +193,10 @@ impl Upstream {
         self.state.borrow().closed
     }
 
-    /// Whether the limits for pending requests are reached.
-    pub fn is_full(&self) -> bool {
+    /// Whether the limits for pending requests are reached. The last request may exceed `max_bytes`.
+    pub fn is_full(&self, max_bytes: usize) -> bool {
         let state = self.state.borrow();
-        state.in_flight_bytes > GATEWAY_UPSTREAM_BYTES || state.in_flight.len() >= GATEWAY_UPSTREAM_REQUESTS
+        state.in_flight_bytes > max_bytes || state.in_flight.len() >= GATEWAY_UPSTREAM_REQUESTS
     }
 
     /// Whether another client may send a script behind the pending ones: they are few, and the last reply, or
@@ -213,7 +214,7 @@ impl Upstream {
     }
 
     /// Sends `replies` complete requests. If the upstream is closed, they fail at once.
-    pub fn send(&self, notifier: &Rc<ReplyNotifier>, bytes: &[u8], replies: u32) -> Rc<UpstreamCall> {
+    pub fn send(&self, notifier: &Rc<ReplyNotifier>, bytes: &Bytes, replies: u32) -> Rc<UpstreamCall> {
         let call = UpstreamCall::new(notifier);
         self.push(Some(Rc::clone(&call)), bytes, replies);
         call
@@ -221,7 +222,7 @@ impl Upstream {
 
     /// Queues requests, and wakes the upstream's task. Without a `call`, their reply is not passed on.
     #[inline]
-    fn push(&self, call: Option<Rc<UpstreamCall>>, bytes: &[u8], replies: u32) {
+    fn push(&self, call: Option<Rc<UpstreamCall>>, bytes: &Bytes, replies: u32) {
         let mut state = self.state.borrow_mut();
         if state.closed {
             drop(state);
@@ -230,11 +231,12 @@ impl Upstream {
             }
             return;
         }
+        let was_idle = state.output.is_empty();
         state.push(call, bytes, replies);
         if state.in_flight.len() == 1 {
             state.last_heard_ns = self.hub.clock.mono_ns();
         }
-        let waker = if state.output.len() == bytes.len() { state.waker.take() } else { None };
+        let waker = if was_idle { state.waker.take() } else { None };
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
@@ -270,14 +272,14 @@ impl Upstream {
         if self.state.borrow_mut().client.replace(client) != Some(client) {
             let mut message = Vec::new();
             LinkMessage::Client(client).encode_into(&mut message);
-            self.push(None, &message, 1);
+            self.push(None, &message.into(), 1);
         }
     }
 
     /// Ends the watch of all keys. From then on the upstream is closed when it is idle.
     pub fn unwatch(&self) {
         self.set_purpose(Purpose::Requests);
-        self.push(None, UNWATCH, 1);
+        self.push(None, &Bytes::from_static(UNWATCH), 1);
     }
 
     /// Whether the script was sent over this upstream.
@@ -289,7 +291,7 @@ impl Upstream {
     pub fn send_script(&self, notifier: &Rc<ReplyNotifier>, key: ScriptKey, body: &[u8]) {
         let mut request = Vec::new();
         OwnedArgs::from_slices(&[&b"SCRIPT"[..], b"LOAD", body]).as_args().encode_into(&mut request);
-        drop(self.send(notifier, &request, 1));
+        drop(self.send(notifier, &request.into(), 1));
         let synced = &mut self.state.borrow_mut().synced_scripts;
         if synced.len() >= GATEWAY_SYNCED_SCRIPTS_MAX {
             synced.clear();
@@ -367,19 +369,21 @@ impl Upstream {
         if !state.output.is_empty() {
             state.last_used_ns = self.hub.clock.mono_ns();
         }
-        while state.written < state.output.len() {
-            let UpstreamState { output: out, written, .. } = &mut *state;
-            match Pin::new(&mut *stream).poll_write(cx, &out[*written..]) {
+        while !state.output.is_empty() {
+            let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
+            let filled = state.output.slices(&mut slices);
+            let length = match Pin::new(&mut *stream).poll_write_vectored(cx, &slices[..filled]) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(Ok(length)) => *written += length,
+                Poll::Ready(Ok(length)) => length,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => break,
-            }
+            };
+            state.output.advance(length);
+            state.written_bytes += length as u64;
         }
         if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(cx) {
             return Poll::Ready(Err(error));
         }
-        state.compact_output();
         for _ in 0..YIELD_AFTER_READS {
             input.bytes.reserve(GATEWAY_READ_BYTES);
             match pin!(stream.read_buf(&mut input.bytes)).poll(cx) {
@@ -412,9 +416,8 @@ impl Upstream {
                 return;
             }
             state.closed = true;
-            let sent = state.output_start + state.written as u64;
-            state.output = Vec::new();
-            (std::mem::take(&mut state.in_flight), sent)
+            state.output = Output::default();
+            (std::mem::take(&mut state.in_flight), state.written_bytes)
         };
         self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
         for InFlight { call, start, .. } in in_flight {
@@ -422,12 +425,6 @@ impl Upstream {
             call.complete(if start >= sent { CallOutcome::Unsent } else { CallOutcome::Lost });
         }
     }
-}
-
-/// Input that does not contain a complete reply yet.
-struct ReplyBuffer {
-    bytes: Vec<u8>,
-    measure: ReplyFramer,
 }
 
 impl UpstreamState {
@@ -443,9 +440,13 @@ impl UpstreamState {
         }
     }
 
-    fn push(&mut self, call: Option<Rc<UpstreamCall>>, bytes: &[u8], replies: u32) {
-        let start = self.output_start + self.output.len() as u64;
-        self.output.extend_from_slice(bytes);
+    fn push(&mut self, call: Option<Rc<UpstreamCall>>, bytes: &Bytes, replies: u32) {
+        let start = self.written_bytes + self.output.pending_bytes() as u64;
+        if bytes.len() < SHARED_REPLY_MIN {
+            self.output.extend(bytes);
+        } else {
+            self.output.append_shared(bytes.clone());
+        }
         self.in_flight_bytes += bytes.len();
         self.in_flight.push_back(InFlight {
             call,
@@ -461,7 +462,7 @@ impl UpstreamState {
     fn push_message(&mut self, message: LinkMessage<'_>) {
         let mut bytes = Vec::new();
         message.encode_into(&mut bytes);
-        self.push(None, &bytes, 1);
+        self.push(None, &bytes.into(), 1);
         if let Some(last) = self.in_flight.back_mut() {
             last.is_refusal_ack = message == LinkMessage::AcknowledgeRefusals;
         }
@@ -478,52 +479,23 @@ impl UpstreamState {
         }
     }
 
-    /// Drops written output once that is the larger part, so each byte is moved once on average.
-    fn compact_output(&mut self) {
-        if self.written <= self.output.len() / 2 {
-            return;
-        }
-        self.output.drain(..self.written);
-        self.output_start += self.written as u64;
-        self.written = 0;
-        if self.output.is_empty() {
-            self.output.shrink_to(GATEWAY_READ_BYTES);
-        }
-    }
-
-    /// Hands each complete reply to its request.
+    /// Hands each complete reply to its request, and counts an incomplete one for its client.
     fn receive(&mut self, input: &mut ReplyBuffer) -> io::Result<()> {
-        let mut at = 0;
-        while at < input.bytes.len() {
-            let Some(length) =
-                input.measure.find_end(&input.bytes[at..]).map_err(|_| io::ErrorKind::InvalidData)?
-            else {
-                break;
-            };
-            self.complete_next(&input.bytes[at..at + length])?;
-            at += length;
-        }
-        if at == input.bytes.len() {
-            input.bytes.clear();
-            input.bytes.shrink_to(2 * GATEWAY_READ_BYTES);
-        } else if at > 0 {
-            input.bytes.drain(..at);
-        }
-        if input.bytes.len() > GATEWAY_REPLY_MAX_BYTES {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
+        input.take_replies(|reply| self.complete_next(reply))?;
+        let call = self.in_flight.front().and_then(|front| front.call.as_ref());
+        input.limit_incomplete(|bytes| call.is_some_and(|call| call.count_arrived(bytes)));
         Ok(())
     }
 
     /// Handles one reply, which belongs to the oldest pending request.
-    fn complete_next(&mut self, reply: &[u8]) -> io::Result<()> {
+    fn complete_next(&mut self, reply: Cow<'_, [u8]>) -> io::Result<()> {
         let Some(front) = self.in_flight.front_mut() else {
             // Unexpected reply, for example an error about a request that is too large.
-            return Err(io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned()));
+            return Err(io::Error::other(String::from_utf8_lossy(&reply).trim_end().to_owned()));
         };
         front.replies -= 1;
         let is_last = front.replies == 0;
-        if let Some(refusal) = Refusal::decode(reply) {
+        if let Some(refusal) = Refusal::decode(&reply) {
             front.refusal.get_or_insert(refusal);
             // The node may have refused a script, or other clients may have removed it.
             self.synced_scripts.clear();
@@ -538,14 +510,14 @@ impl UpstreamState {
         self.in_flight_bytes -= done.bytes;
         self.refusal_ack_pending &= !done.is_refusal_ack;
         match (done.call, done.refusal) {
-            (Some(call), None) => call.complete(CallOutcome::Reply(reply.to_vec())),
+            (Some(call), None) => call.complete_with(reply),
             // This node lacks the script, too, or it was removed there. The client sends it again.
             (Some(call), Some(refusal @ Refusal::NoScript)) => {
-                call.complete(CallOutcome::Reply(refusal.client_reply()))
+                call.complete(CallOutcome::Reply(PartReply::short(refusal.client_reply())))
             }
             (Some(call), Some(refusal)) => call.complete(CallOutcome::Refused(refusal)),
             (None, None) if !reply.starts_with(b"-") => {}
-            (None, _) => return Err(io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned())),
+            (None, _) => return Err(io::Error::other(String::from_utf8_lossy(&reply).trim_end().to_owned())),
         }
         Ok(())
     }
@@ -567,32 +539,13 @@ async fn serve(upstream: &Upstream) -> io::Result<()> {
         // The handshake may still wait for its turn.
         () = poll_fn(|cx| upstream.poll_closed(cx)) => return Ok(()),
     };
-    let mut input = ReplyBuffer { bytes: Vec::new(), measure: ReplyFramer::with_long_lines() };
+    let mut input = ReplyBuffer::new();
     poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::{GATEWAY_IDLE_MS, GATEWAY_RESPONSE_TIMEOUT_MS, Purpose, UpstreamState};
-
-    #[test]
-    fn written_output_is_dropped_while_requests_are_pending() {
-        const REQUEST: [u8; 1000] = [0; 1000];
-        let mut state = UpstreamState::default();
-        state.push(None, &REQUEST, 1);
-        for sent in 1..1000 {
-            state.push(None, &REQUEST, 1);
-            // All but the last byte.
-            state.written = state.output.len() - 1;
-            state.compact_output();
-            assert!(
-                state.output.len() <= REQUEST.len(),
-                "{} bytes after {sent} requests",
-                state.output.len()
-            );
-            assert_eq!(state.output_start as usize + state.output.len(), (sent + 1) * REQUEST.len());
-        }
-    }
 
     #[test]
     fn unused_and_silent_upstreams_are_stale() {
@@ -604,7 +557,7 @@ mod tests {
             let mut state = UpstreamState { purpose, ..UpstreamState::default() };
             assert!(!state.is_stale(0, true));
             assert_eq!(state.is_stale(idle_ns, true), ends_idle, "{purpose:?}, idle");
-            state.push(None, b"x", 1);
+            state.push(None, &"x".into(), 1);
             assert_eq!(state.is_stale(silent_ns, true), ends_silent, "{purpose:?}, silent");
             assert!(state.is_stale(silent_ns, false), "{purpose:?}, removed node");
         }

@@ -38,7 +38,7 @@ pub use crate::command::cluster::gateway::blocking::{
 };
 pub use crate::command::cluster::gateway::caching::record_reads;
 pub use crate::command::cluster::gateway::coverage::Coverage;
-pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk};
+pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk, read_integer};
 pub use crate::command::cluster::gateway::messages::handle_message;
 pub use crate::command::cluster::gateway::scripts::remember_scripts;
 pub use crate::command::cluster::gateway::transaction::{SplitTransaction, has_part_run};

@@ -102,6 +102,11 @@ impl KeyTransfer {
         self.rule != TransferRule::Copy
     }
 
+    /// Asks for the size of the source.
+    pub fn size_request(&self) -> Vec<u8> {
+        encode_requests(&[&[b"MEMORY", b"USAGE", &self.source]])
+    }
+
     /// Watches the source, then reads its value and its expiration.
     pub fn read_requests(&self) -> [Vec<u8>; 3] {
         [b"WATCH".as_slice(), b"DUMP", b"PEXPIRETIME"].map(|name| encode_requests(&[&[name, &self.source]]))

@@ -31,7 +31,7 @@ pub fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         None => RestorePolicy::Append,
         Some(word) => policy(word)?,
     };
-    if expansion::of_functions(&args[2]) as u64 > cx.worker.config().lua_memory_limit {
+    if expansion::of_functions(&args[2]) as u64 > cx.worker.config().lua_limit_bytes() {
         return Err(Error::Fixed("ERR The libraries of the payload are too large: raise lua-memory-limit"));
     }
     let sources = function_dump::read(&args[2]).map_err(refusal_error)?;

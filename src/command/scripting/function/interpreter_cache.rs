@@ -139,7 +139,7 @@ impl FunctionCache {
     /// # Errors
     /// Out of memory.
     pub fn interpreter(&mut self, cx: &mut Cx<'_>) -> Result<&mut FunctionInterpreter, Error> {
-        let limit_bytes = cx.worker.config().lua_memory_limit as usize;
+        let limit_bytes = cx.worker.config().lua_limit_bytes() as usize;
         if self.interpreter.is_none() {
             let version = cx.worker.config().redis_version;
             self.interpreter =

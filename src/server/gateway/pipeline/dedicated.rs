@@ -1,5 +1,7 @@
 //! Requests with an upstream of their own: WATCH, the transaction that follows it, and blocking commands.
 
+use bytes::Bytes;
+
 use super::{Pipeline, WatchUpstream, encode, request_kind};
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand, record_reads};
@@ -7,6 +9,7 @@ use crate::command::core::session::ReplyMode;
 use crate::command::transaction;
 use crate::resp::args::Args;
 use crate::resp::reply::Reply;
+use crate::server::gateway::account::Charge;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::link::Caller;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
@@ -54,10 +57,12 @@ impl Pipeline {
         command: RemoteBlockingCommand,
     ) {
         let writes = command.writes();
+        let charge = Charge::new(&self.notifier.account, command.args().total_bytes());
         self.remote_block =
             Some(Box::new(RemoteBlock::begin(&context.worker.hub, &context.session.client, command)));
-        let part = RequestPart::new(PartTarget::Slot(slot), Box::default(), 1);
-        self.send_request(context, reply, PendingRequest::single(RequestKind::Blocking, part, writes));
+        let part = RequestPart::new(PartTarget::Slot(slot), Bytes::new(), 1);
+        let request = PendingRequest::single(RequestKind::Blocking, part, writes);
+        self.send_request(context, reply, PendingRequest { charge, ..request });
         self.barrier = true;
     }
 

@@ -26,6 +26,7 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Proto;
 use crate::resp::request::{RequestLimits, Scan, Scanner};
+use crate::server::gateway::account::PartReply;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::{PartState, RequestKind, RequestPart};
 use crate::server::gateway::remote_blocking::{RemoteBlock, RemoteWaiter};
@@ -93,7 +94,7 @@ impl Pipeline {
             unblock_error.or_else(|| front.parts.iter().find_map(|part| denial(context, part)))
         {
             for part in &mut front.parts {
-                part.state = PartState::Done(format!("-{error}\r\n").into_bytes());
+                part.state = PartState::Done(PartReply::short(format!("-{error}\r\n")));
             }
             return false;
         }

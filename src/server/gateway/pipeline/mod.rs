@@ -23,29 +23,31 @@
 //! Scripts use upstreams that few clients share (see `UpstreamPool`), and so do requests that wait for the end
 //! of a script. A request waits while another one of its slot is pending on the other kind of upstream.
 //!
-//! Bounds: [`GATEWAY_PENDING_MAX`] pending requests, and `GATEWAY_RETRY_MAX_MS` for retries. The buffered and
-//! expected replies are at most `client-output-high-watermark`, except for the first [`GATEWAY_PENDING_MIN`]
-//! requests. The size of a reply is estimated until it arrives.
+//! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `GATEWAY_RETRY_MAX_MS` for retries. The buffered and
+//! expected replies are at most `client-output-high-watermark`, except for the first `GATEWAY_PENDING_MIN`
+//! requests. The size of a reply is estimated until it arrives. With the requests, they are at most
+//! `Config::backlog_bytes`, except for the first request.
 
 mod dedicated;
 mod fills;
 mod retries;
+mod room;
 mod wait;
 mod waves;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::{Sleep, sleep};
 
-use crate::base::limits::{
-    GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_RETRY_MS, MIGRATION_PAUSE_MAX_MS,
-};
+use crate::base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS, MIGRATION_PAUSE_MAX_MS};
 use crate::base::slot::Slot;
 use crate::cluster::routing::{RoutingView, VersionedView};
 use crate::cluster::slot_table::Member;
@@ -63,6 +65,7 @@ use crate::hub::rules::RuleReader;
 use crate::resp::args::Args;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
+use crate::server::gateway::account::Account;
 use crate::server::gateway::call::ReplyNotifier;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::link::Caller;
@@ -94,6 +97,8 @@ pub struct Pipeline {
     /// Bytes of local replies that wait, and their limit.
     deferred_bytes: usize,
     high_watermark_bytes: usize,
+    /// See `Config::backlog_bytes`.
+    backlog_bytes: usize,
     /// Routing view version, number of refusals and protocol version when the first pending request was sent.
     view_version: u64,
     refusal_acks: u64,
@@ -131,14 +136,15 @@ pub struct Pipeline {
 
 impl Pipeline {
     /// Creates the pipeline of the connection whose task `waker` wakes.
-    pub fn new(waker: Waker) -> Self {
+    pub fn new(waker: Waker, hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
         Self {
-            notifier: ReplyNotifier::new(waker),
+            notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
             mark: None,
             view: None,
             deferred_bytes: 0,
             high_watermark_bytes: 0,
+            backlog_bytes: BACKLOG_MAX_BYTES,
             view_version: 0,
             refusal_acks: 0,
             proto: Proto::Resp2,
@@ -197,7 +203,9 @@ impl Pipeline {
 
     /// Starts a batch of requests. While others are pending, its output is kept back. `pause_bytes` is
     /// `client-output-high-watermark`.
-    pub fn begin_batch(&mut self, hub: &Hub, reply: &Reply, pause_bytes: u64) {
+    pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
+        let hub = &worker.hub;
+        self.backlog_bytes = worker.state.config().backlog_bytes();
         self.view = None;
         self.high_watermark_bytes = if pause_bytes == 0 { usize::MAX } else { pause_bytes as usize };
         if self.has_pending() {
@@ -213,18 +221,6 @@ impl Pipeline {
         self.has_later_request = true;
         self.stalled = self.barrier || !self.pending.is_empty() && self.is_full();
         self.stalled
-    }
-
-    /// Whether the limits for pending requests and their replies are reached.
-    fn is_full(&self) -> bool {
-        let requests = self.pending.len();
-        let notifier = &self.notifier;
-        let kept_bytes = self.deferred_bytes + notifier.buffered_bytes.get();
-        let expected_bytes = requests.saturating_mul(notifier.expected_reply_bytes.get());
-        requests >= GATEWAY_PENDING_MAX
-            || kept_bytes > self.high_watermark_bytes
-            || requests >= GATEWAY_PENDING_MIN
-                && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
     }
 
     /// Counts a request that ran on this node.
@@ -307,8 +303,11 @@ impl Pipeline {
         let is_exclusive = plan.is_exclusive();
         match plan {
             GatewayPlan::Forward { slot, writes, is_script, asks_to_wait } => {
-                let mut part =
-                    RequestPart::new(PartTarget::Slot(slot), raw.map_or_else(|| encode(args), Box::from), 1);
+                let mut part = RequestPart::new(
+                    PartTarget::Slot(slot),
+                    raw.map_or_else(|| encode(args), Bytes::copy_from_slice),
+                    1,
+                );
                 // The owner of a database records who has flushed it.
                 if !slot.is_hash_slot() && args[0].eq_ignore_ascii_case(b"flushdb") {
                     part.caller = Some(Caller::of(context.session, &mut self.caller));
@@ -360,7 +359,7 @@ impl Pipeline {
                 true
             }
             GatewayPlan::Transfer(command) => {
-                let mut part = RequestPart::new(PartTarget::Slot(command.source_slot()), Box::default(), 1);
+                let mut part = RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
                 part.state = PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
                 self.enqueue(context, reply, PendingRequest::single(RequestKind::Plain, part, true));
                 self.barrier = true;
@@ -387,35 +386,6 @@ impl Pipeline {
         self.pending.iter().any(|other| (other.kind == RequestKind::Script) != is_script && concerns(other))
     }
 
-    /// Whether the necessary upstreams accept more requests.
-    fn has_room(
-        &mut self,
-        context: &GatewayContext<'_>,
-        view: &RoutingView,
-        proto: Proto,
-        plan: &GatewayPlan,
-    ) -> bool {
-        let mut takes_more = |target: PartTarget, kind: RequestKind| {
-            let member = member_of(view, target).filter(|member| member.id != view.node_id);
-            !member.is_some_and(|member| {
-                let key = UpstreamKey { address: member.peer_address, proto, database: target.database() };
-                self.upstream_for(context.upstreams, key, kind).is_full()
-            })
-        };
-        match plan {
-            GatewayPlan::Forward { slot, is_script, .. } => {
-                takes_more(PartTarget::Slot(*slot), request_kind(*is_script))
-            }
-            GatewayPlan::Split { parts, .. } => {
-                parts.iter().all(|part| takes_more(part.target, RequestKind::Plain))
-            }
-            GatewayPlan::SplitExec(split) => {
-                split.waves.iter().flatten().all(|part| takes_more(part.target, RequestKind::Plain))
-            }
-            _ => true,
-        }
-    }
-
     /// Sends the parts of a request and adds it to the pending ones.
     fn send_request(
         &mut self,
@@ -423,6 +393,9 @@ impl Pipeline {
         reply: &mut Reply,
         mut request: PendingRequest,
     ) {
+        if request.merge != MergeRule::AsIs {
+            self.notifier.copies_replies.set(true);
+        }
         self.send_parts(context, reply.proto(), &mut request);
         self.enqueue(context, reply, request);
     }
@@ -464,6 +437,7 @@ impl Pipeline {
         if request.writes {
             self.record_write(context.session, &request);
         }
+        request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
         request.deferred_output = Reply::new(reply.proto());
         self.defer_output(reply);
         if self.pending.is_empty() {
@@ -487,7 +461,9 @@ impl Pipeline {
         };
         let before = last.deferred_output.pending_bytes();
         client.drain_outbox(|message| last.deferred_output.raw_shared(message));
-        self.deferred_bytes += last.deferred_output.pending_bytes() - before;
+        let added_bytes = last.deferred_output.pending_bytes() - before;
+        last.charge.add(&self.notifier.account, added_bytes);
+        self.deferred_bytes += added_bytes;
         true
     }
 
@@ -498,7 +474,9 @@ impl Pipeline {
         {
             let before = last.deferred_output.pending_bytes();
             last.deferred_output.append(reply.split_off(mark));
-            self.deferred_bytes += last.deferred_output.pending_bytes() - before;
+            let added_bytes = last.deferred_output.pending_bytes() - before;
+            last.charge.add(&self.notifier.account, added_bytes);
+            self.deferred_bytes += added_bytes;
         }
     }
 
@@ -515,7 +493,7 @@ impl Pipeline {
         let member = member_of(view, part.target);
         let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
         if is_local && !matches!(kind, RequestKind::Blocking | RequestKind::Script) {
-            if let Some(done) = run_locally(context, proto, part) {
+            if let Some(done) = run_locally(context, proto, part, &self.notifier) {
                 part.state = PartState::Done(done);
                 return true;
             }
@@ -586,7 +564,7 @@ impl Pipeline {
             if !front.collect_replies() {
                 break;
             }
-            if front.begin_next_round(context.worker, &context.session.client) {
+            if front.begin_next_round(context.worker, &context.session.client, &self.notifier.account) {
                 self.schedule_retry();
                 break;
             }
@@ -614,6 +592,7 @@ impl Pipeline {
         if self.pending.is_empty() {
             self.barrier = false;
             self.has_deferred = false;
+            self.notifier.copies_replies.set(false);
             self.script_upstreams.clear();
             if let Some(gateway) = context.session.gateway_mut() {
                 gateway.pending_remote_view = 0;
@@ -661,8 +640,8 @@ fn request_kind(is_script: bool) -> RequestKind {
     if is_script { RequestKind::Script } else { RequestKind::Plain }
 }
 
-fn encode(args: Args<'_>) -> Box<[u8]> {
+fn encode(args: Args<'_>) -> Bytes {
     let mut bytes = Vec::new();
     args.encode_into(&mut bytes);
-    bytes.into_boxed_slice()
+    bytes.into()
 }

@@ -90,6 +90,28 @@ fn transactions_reuse_the_link_that_has_watched_keys() {
     assert!(commands >= Some(5 * 6), "{links}");
 }
 
+#[test]
+fn replies_that_together_exceed_the_limit_fail_alone() {
+    let cluster = start_measured(&["--maxmemory-clients", "8mb"]);
+    let mut client = connect(&cluster, 0);
+    let keys: Vec<String> = (0..12).map(|number| format!("key:{number}")).collect();
+    for key in &keys {
+        client.check(&format!("SETRANGE {key} 999999 x"), "1000000");
+    }
+    let mget = |count: usize| format!("MGET {}", keys[..count].join(" "));
+    client.check(&mget(12), "-ERR the command has run, but its reply exceeds maxmemory-clients");
+    assert_eq!(client.line(&mget(3)).items().len(), 3, "the failed request holds no memory");
+    client.check("SETRANGE large 4999999 x", "5000000");
+    client.check(
+        "RENAME large other",
+        "-ERR The value does not fit into maxmemory-clients, so it cannot be copied to another slot",
+    );
+    client.check_all(
+        "EXISTS large => 1\nEXISTS other => 0\nCLIENT NO-EVICT on => OK\nRENAME large other => OK",
+    );
+    assert_eq!(client.line(&mget(12)).items().len(), 12);
+}
+
 /// The eviction of the link would fail the requests of all other clients.
 #[test]
 fn a_reply_of_too_many_large_values_fails_alone() {

@@ -1,0 +1,54 @@
+//! Backpressure: a request waits while its client or its upstreams have too much in flight.
+
+use super::{Pipeline, member_of, request_kind};
+use crate::base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN};
+use crate::cluster::routing::RoutingView;
+use crate::command::cluster::gateway::{GatewayPlan, PartTarget};
+use crate::resp::reply::Proto;
+use crate::server::gateway::context::GatewayContext;
+use crate::server::gateway::pending::RequestKind;
+use crate::server::gateway::upstream::UpstreamKey;
+
+impl Pipeline {
+    /// Whether the limits for pending requests and their replies are reached.
+    pub(super) fn is_full(&self) -> bool {
+        let requests = self.pending.len();
+        let notifier = &self.notifier;
+        let kept_bytes = self.deferred_bytes + notifier.buffered_bytes.get();
+        let expected_bytes = requests.saturating_mul(notifier.expected_reply_bytes.get());
+        requests >= GATEWAY_PENDING_MAX
+            || kept_bytes > self.high_watermark_bytes
+            || notifier.account.bytes().saturating_add(expected_bytes) > self.backlog_bytes
+            || requests >= GATEWAY_PENDING_MIN
+                && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
+    }
+
+    /// Whether the necessary upstreams accept more requests.
+    pub(super) fn has_room(
+        &mut self,
+        context: &GatewayContext<'_>,
+        view: &RoutingView,
+        proto: Proto,
+        plan: &GatewayPlan,
+    ) -> bool {
+        let mut takes_more = |target: PartTarget, kind: RequestKind| {
+            let member = member_of(view, target).filter(|member| member.id != view.node_id);
+            !member.is_some_and(|member| {
+                let key = UpstreamKey { address: member.peer_address, proto, database: target.database() };
+                self.upstream_for(context.upstreams, key, kind).is_full(self.backlog_bytes)
+            })
+        };
+        match plan {
+            GatewayPlan::Forward { slot, is_script, .. } => {
+                takes_more(PartTarget::Slot(*slot), request_kind(*is_script))
+            }
+            GatewayPlan::Split { parts, .. } => {
+                parts.iter().all(|part| takes_more(part.target, RequestKind::Plain))
+            }
+            GatewayPlan::SplitExec(split) => {
+                split.waves.iter().flatten().all(|part| takes_more(part.target, RequestKind::Plain))
+            }
+            _ => true,
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Input of an upstream: splits it into replies, and drops a reply that its client has no room for while it arrives.
+
+use std::borrow::Cow;
+use std::io;
+
+use crate::base::limits::{GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES};
+use crate::command::core::link::REPLY_TOO_LARGE;
+use crate::resp::reply_framing::ReplyFramer;
+
+/// Input that does not contain a complete reply yet.
+pub struct ReplyBuffer {
+    pub bytes: Vec<u8>,
+    framer: ReplyFramer,
+    /// The start of the incomplete reply was dropped.
+    is_dropping: bool,
+}
+
+impl ReplyBuffer {
+    pub fn new() -> Self {
+        Self { bytes: Vec::new(), framer: ReplyFramer::with_long_lines(), is_dropping: false }
+    }
+
+    /// Passes each complete reply to `complete`. An error takes the place of a dropped one.
+    pub fn take_replies(
+        &mut self,
+        mut complete: impl FnMut(Cow<'_, [u8]>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut at = 0;
+        while at < self.bytes.len() {
+            let end = self.framer.find_end(&self.bytes[at..]).map_err(|_| io::ErrorKind::InvalidData)?;
+            let Some(length) = end else { break };
+            if std::mem::take(&mut self.is_dropping) {
+                complete(format!("-{REPLY_TOO_LARGE}\r\n").into_bytes().into())?;
+                at += length;
+            } else if at == 0 && length > 2 * GATEWAY_READ_BYTES {
+                // The buffer has grown for this reply, which keeps it.
+                let rest = self.bytes.split_off(length);
+                complete(std::mem::replace(&mut self.bytes, rest).into())?;
+            } else {
+                complete(self.bytes[at..at + length].into())?;
+                at += length;
+            }
+        }
+        self.bytes.drain(..at);
+        if self.bytes.is_empty() {
+            self.bytes.shrink_to(2 * GATEWAY_READ_BYTES);
+        }
+        if self.bytes.len() > GATEWAY_REPLY_MAX_BYTES {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        Ok(())
+    }
+
+    /// Drops the incomplete reply unless `is_kept` accepts its present length. The first bytes belong to the upstream's
+    /// own buffer, so no refusal is ever dropped.
+    pub fn limit_incomplete(&mut self, is_kept: impl FnOnce(usize) -> bool) {
+        if !self.is_dropping && (self.bytes.len() <= GATEWAY_READ_BYTES || is_kept(self.bytes.len())) {
+            return;
+        }
+        self.is_dropping = true;
+        self.framer.drop_scanned(&mut self.bytes);
+        self.bytes.shrink_to(2 * GATEWAY_READ_BYTES);
+    }
+}
