@@ -5,6 +5,7 @@ mod bounds;
 mod certificate_kinds;
 mod doubling;
 mod files;
+mod limits;
 mod links;
 mod page;
 mod restarts;

@@ -245,7 +245,7 @@ fn a_reply_of_emptied_tables_has_a_time_limit() {
 }
 
 /// A payload with one string of about `megabytes` MB behind the byte `kind`, compressed as far as LZF can.
-fn compressed_payload(kind: u8, megabytes: u32) -> Vec<u8> {
+pub fn compressed_payload(kind: u8, megabytes: u32) -> Vec<u8> {
     const REFERENCE_BYTES: u32 = 264;
     let references = (megabytes << 20) / REFERENCE_BYTES;
     let compressed = [b"\x00x".to_vec(), b"\xe0\xff\x00".repeat(references as usize)].concat();

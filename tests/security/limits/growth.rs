@@ -1,0 +1,80 @@
+//! Transactions and scripts fail at a hard bound through their own writes, and never because others have filled the memory.
+
+use crate::support::client::Client;
+use crate::support::server::Server;
+
+const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
+const PINNED: &str = "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
+/// Begins with a write that needs no memory, and then sets as many keys of 100 KB as `ARGV[1]` says.
+const WRITER: &str = "redis.call('DEL', 'other') for number = 1, ARGV[1] do \
+    redis.call('SET', KEYS[1] .. number, ('x'):rep(100000)) end return 'done'";
+
+fn info(client: &mut Client, field: &str) -> usize {
+    let text = client.line("INFO memory").text();
+    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok());
+    value.unwrap_or_else(|| panic!("no {field} in {text}"))
+}
+
+fn write(client: &mut Client, prefix: &str, keys: usize) -> String {
+    client.cmd(&["EVAL", WRITER, "1", prefix, &keys.to_string()]).to_string()
+}
+
+#[test]
+fn results_count_towards_the_pinned_share_in_transactions_and_scripts() {
+    let server = Server::start(&["--maxmemory", "32mb", "--prefix-rule", "q: EVICT no"]);
+    let mut client = server.connect();
+    client.check_all("SETRANGE q:first 9999999 x => 10000000\nSETRANGE page 6999999 x => 7000000");
+    let writes = ["SETRANGE q:k 7000000 x", "SETBIT q:k 56000000 1", "BITOP NOT q:k page", "COPY page q:k"];
+    for line in writes.into_iter().chain(["RENAME page q:k", "APPEND q:first x"]) {
+        client.check(line, PINNED);
+        client.check_all(&format!("MULTI => OK\n{line} => QUEUED\nEXEC => [{PINNED}]"));
+        let script = "redis.call('DEL', 'other') return redis.call(unpack(ARGV))";
+        let reply = client.line(&format!("EVAL \"{script}\" 0 {line}")).to_string();
+        assert!(reply.starts_with(PINNED), "{line}: {reply}");
+        client.check_all("EXISTS q:k => 0\nSTRLEN q:first => 10000000");
+    }
+    assert!(write(&mut client, "q:", 1000).starts_with(PINNED));
+    assert!(info(&mut client, "mem_pinned_bytes") < 17 << 20);
+
+    // The share is used up, but a script that has begun still adds a little.
+    assert_eq!(write(&mut client, "q:small", 3), "\"done\"");
+    let refused = (0..100).position(|run| write(&mut client, &format!("q:{run}:"), 3).starts_with(PINNED));
+    assert!(refused.is_some() && info(&mut client, "mem_pinned_bytes") < 21 << 20);
+    client.check("SET page v", "OK");
+}
+
+#[test]
+fn a_script_in_a_full_cache_may_add_a_quarter() {
+    let server = Server::start(&["--maxmemory", "32mb"]);
+    let mut client = server.connect();
+    for run in 0..20 {
+        assert_eq!(
+            write(&mut client, &format!("{run}:"), 50),
+            "\"done\"",
+            "each script evicts for the next one"
+        );
+    }
+    assert!(write(&mut client, "large:", 1000).starts_with(FULL));
+    assert_eq!(write(&mut client, "next:", 50), "\"done\"");
+}
+
+#[test]
+fn without_eviction_small_scripts_end_or_do_not_begin() {
+    let server = Server::start(&["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"]);
+    let mut client = server.connect();
+    client.check("SETRANGE large 27999999 x", "28000000");
+    client.check("MULTI", "OK");
+    for number in 0..13 {
+        assert_eq!(
+            client.cmd(&["SET", &format!("queued:{number}"), &"x".repeat(1 << 20)]).to_string(),
+            "QUEUED"
+        );
+    }
+    client.check("EXEC", &format!("-EXECABORT Transaction discarded because of: {}", &FULL[1..]));
+    let refused = (0..100).find(|run| write(&mut client, &format!("{run}:"), 5) != "\"done\"");
+    let refused = refused.expect("the memory has a ceiling");
+    assert!(refused > 10, "{refused}");
+    client.check(&format!("EXISTS {refused}:1"), "0");
+    client.check("DEL large", "1");
+    assert_eq!(write(&mut client, "next:", 5), "\"done\"");
+}
