@@ -37,6 +37,7 @@ use crate::store::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::store::memory::role_state::Roles;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 use crate::store::observe::invalidation::PendingModifiedKeys;
+use crate::store::value::Value;
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
 pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
@@ -375,7 +376,9 @@ impl Keyspace {
 
     /// Drops a removed value, on the background thread if it is large.
     pub(super) fn drop_object(&self, object: Object) {
-        if object.heap_bytes() > BACKGROUND_DROP_BYTES {
+        // Writes can evict large strings faster than a busy machine runs that thread, and one allocation is freed quickly.
+        let is_urgent = matches!(object.value, Value::Str(_)) && self.drops_pending() > 0;
+        if object.heap_bytes() > BACKGROUND_DROP_BYTES && !is_urgent {
             self.drop_later(DeferredDrop::Object(object));
         }
     }
