@@ -3,7 +3,7 @@
 //! Every node opens one [`Consensus`], which is idle until the node becomes a voter. Messages of other voters
 //! enter through [`Consensus::handle`] and leave through a [`RaftTransport`]. Changes are proposed to the
 //! leader with [`Consensus::propose`]; [`Consensus::table`] publishes the result. No other module uses
-//! openraft.
+//! openraft. The folder `no_histograms` is a small crate that turns off its statistics.
 //!
 //! Invariants:
 //! - The state file contains each vote, log entry and snapshot before any other node learns of it.

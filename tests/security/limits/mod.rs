@@ -23,8 +23,6 @@ const MAXMEMORY: &str = "32mb";
 const PEAK_MAX_BYTES: usize = (32 + 32 / 4 + 32) * MEGABYTE;
 /// The most that the program's code counts. A build for tests has several times as much as a release.
 const CODE_MAX_BYTES: usize = 8 * MEGABYTE;
-/// Tables that the Raft library builds at the start of each node, as `config/reference/limits.md` says.
-const RAFT_TABLES_BYTES: usize = 28 * MEGABYTE;
 const GATEWAY_PORT: u16 = 6380;
 
 struct Entrance {
@@ -103,7 +101,7 @@ impl Entrance {
     }
 
     /// Runs one case. Returns its faults.
-    fn run(&self, way: &Way, form: Form, processes: &[u32], max_bytes: usize) -> Vec<String> {
+    fn run(&self, way: &Way, form: Form, processes: &[u32]) -> Vec<String> {
         let keys = Keys { in_slot: format!("{{{}}}", self.tag), anywhere: "any:".to_owned() };
         self.prepare(way, &keys);
         for process in processes {
@@ -125,7 +123,7 @@ impl Entrance {
         let megabytes: Vec<usize> = peaks.iter().map(|bytes| bytes / MEGABYTE).collect();
         let case = format!("{}, {}, {form:?}", self.name, way.name);
         println!("{case}: {megabytes:?} MB");
-        if peaks.iter().any(|bytes| *bytes > max_bytes) {
+        if peaks.iter().any(|bytes| *bytes > PEAK_MAX_BYTES) {
             faults.push(format!("peaks of {megabytes:?} MB"));
         }
         faults.iter().map(|fault| format!("{case}: {fault}")).collect()
@@ -154,12 +152,12 @@ fn peak_bytes(process: u32) -> usize {
     bytes("VmHWM:") - bytes("RssFile:").saturating_sub(CODE_MAX_BYTES)
 }
 
-fn check_ways(ways: &[Way], entrances: &[Entrance], processes: &[u32], max_bytes: usize) {
+fn check_ways(ways: &[Way], entrances: &[Entrance], processes: &[u32]) {
     let mut faults = Vec::new();
     for entrance in entrances {
         for way in ways.iter().filter(|way| entrance.spans_slots || !way.line.contains('~')) {
             for form in way.forms {
-                faults.extend(entrance.run(way, *form, processes, max_bytes));
+                faults.extend(entrance.run(way, *form, processes));
             }
         }
     }
@@ -191,12 +189,7 @@ fn start_cluster(replicas: &str) -> Cluster {
 
 fn check_cluster(replicas: &str, ways: &[Way], entrances: fn(&Cluster) -> Vec<Entrance>) {
     let cluster = start_cluster(replicas);
-    check_ways(
-        ways,
-        &entrances(&cluster),
-        &[cluster.pid(0), cluster.pid(1)],
-        PEAK_MAX_BYTES + RAFT_TABLES_BYTES,
-    );
+    check_ways(ways, &entrances(&cluster), &[cluster.pid(0), cluster.pid(1)]);
 }
 
 fn check_server(ways: &[Way], databases: &[usize]) {
@@ -205,7 +198,7 @@ fn check_server(ways: &[Way], databases: &[usize]) {
         let name = if database == 0 { "database 0" } else { "another database" };
         Entrance { name, address: server.address(), database, tag: "t".into(), spans_slots: true }
     };
-    check_ways(ways, &databases.iter().map(entrance).collect::<Vec<_>>(), &[server.pid()], PEAK_MAX_BYTES);
+    check_ways(ways, &databases.iter().map(entrance).collect::<Vec<_>>(), &[server.pid()]);
 }
 
 fn gateway(name: &'static str, cluster: &Cluster, node: usize) -> Entrance {
