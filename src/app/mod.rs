@@ -34,7 +34,6 @@ use crate::command::families;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
 use crate::config::container;
-use crate::config::environment::UPGRADE_VARIABLE;
 use crate::config::redis::Dialect;
 use crate::config::store::ConfigStore;
 use crate::config::types::human_memory;
@@ -68,12 +67,10 @@ use crate::store::keyspace::Keyspace;
 /// The error is one line with the reason why the start failed.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
     allocator::set_page_release(allocator::PageRelease::Delayed);
-    // This precedes the warnings, one of which advises removing the file. An upgrade has its keys from the earlier program.
-    if std::env::var_os(UPGRADE_VARIABLE).is_none() {
-        let new_hub =
-            |config, clock| build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::from_entropy());
-        append_only::check_keys(store.append_only(), &store.load(), new_hub)?;
-    }
+    // This precedes the warnings, one of which advises removing the file.
+    let new_hub =
+        |config, clock| build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::from_entropy());
+    append_only::check_keys(store.append_only(), &store.load(), new_hub)?;
     for warning in store.warnings() {
         tracing::warn!("{warning}");
     }

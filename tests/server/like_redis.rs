@@ -191,13 +191,6 @@ fn an_append_only_file_that_is_ahead_of_the_snapshot_ends_the_start() {
     let server = start_as_redis(dir.path(), &["--appendonly", "yes"]);
     server.connect().check("GET key", "\"value\"");
     assert!(server.output().contains("is no longer kept up to date"), "{}", server.output());
-
-    // A copy gives new times to the files, in any order.
-    let later = SystemTime::now() + Duration::from_secs(60);
-    for name in ["appendonlydir/appendonly.aof.1.incr.aof", "dump.rdb"] {
-        fs::File::open(dir.path().join(name)).and_then(|file| file.set_modified(later)).expect(name);
-    }
-    assert!(served(&flags, &[]).is_err());
 }
 
 #[test]

@@ -50,8 +50,9 @@ pub fn of_whole_value(value: ValueRef<'_>, seed: u64) -> u64 {
             }
             for (name, group) in stream.groups() {
                 sum = of_bytes(seed, of_bytes(seed, sum, name), &group.last_id().to_bytes());
-                for (id, pending) in group.pending_from(StreamId::MIN) {
-                    sum = of_bytes(seed, sum ^ pending.deliveries, &id.to_bytes());
+                // Redis does not log every change of a delivery count, so those do not count.
+                for (id, _) in group.pending_from(StreamId::MIN) {
+                    sum = of_bytes(seed, sum, &id.to_bytes());
                 }
                 for consumer in group.consumers() {
                     for id in consumer.pending_from(StreamId::MIN) {

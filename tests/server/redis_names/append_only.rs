@@ -1,14 +1,14 @@
 //! A snapshot that an append-only file beside it has outdated is never served.
 
 use std::fs::{self, File};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::Installation;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 
 /// Writes of all types, with each kind of state that only an exact comparison covers.
-const WRITES: [&str; 14] = [
+const WRITES: [&str; 15] = [
     "SET text old EX 5000",
     "INCR counter",
     "RPUSH list a b c",
@@ -21,6 +21,7 @@ const WRITES: [&str; 14] = [
     "XADD stream MAXLEN ~ 100 * b 2",
     "XGROUP CREATE stream group 0",
     "XREADGROUP GROUP group ann COUNT 1 STREAMS stream >",
+    "XREADGROUP GROUP group ann STREAMS stream 0",
     "EVAL \"redis.call('SELECT', 3) redis.call('SET', 'a', 1) redis.call('LPUSH', 'b', 1)\" 0",
     "FUNCTION LOAD \"#!lua name=l\\nredis.register_function('f', function() return 1 end)\"",
 ];
@@ -118,4 +119,33 @@ fn the_single_file_of_an_older_redis_counts_too() {
     // A crash has cut the last command.
     write_log("*2\r\n$3\r\nDEL\r\n$3\r\nk");
     installation.start("redis-server").connect().check("GET key", "\"old\"");
+}
+
+/// Gives the append-only file the time that a later copy of the folder would have.
+fn touch_log(installation: &Installation) {
+    let later = SystemTime::now() + Duration::from_secs(60);
+    for entry in fs::read_dir(installation.path("appendonlydir")).expect("a folder").flatten() {
+        File::open(entry.path()).and_then(|file| file.set_modified(later)).expect("a time");
+    }
+}
+
+#[test]
+fn a_newer_file_ends_no_upgrade_and_no_start_with_the_same_keys() {
+    if !tool::is_installed("redis-server", &["--version"]) {
+        return;
+    }
+    let installation = Installation::new();
+    let mut redis = start_with_keys("redis-server", &installation);
+    redis.connect().send_line("SHUTDOWN SAVE");
+    assert!(redis.wait_exit().success());
+    touch_log(&installation);
+    let mut server = installation.start("redis-server");
+    server.connect().check_all("INCR counter => 2\nSAVE => OK");
+    let upgraded = installation.run("larder upgrade", &["-p", &server.port()]);
+    assert!(upgraded.status.success(), "{}", upgraded.all());
+    server.connect().check("GET counter", "\"2\"");
+    assert!(server.terminate().success());
+    // Redis would overwrite the newer keys.
+    let why = installation.refusal("redis-server");
+    assert!(why.contains("which Larder has saved; if the folder was only copied, remove"), "{why}");
 }

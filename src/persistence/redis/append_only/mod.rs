@@ -1,25 +1,27 @@
 //! The append-only file that a Redis has left in `dir`. Larder does not serve its keys, and must not serve older ones instead.
 //!
-//! The times of the files decide most cases. They cannot decide if the last write is close to the beginning of the snapshot.
+//! The times of the files prove only that a snapshot which began well after the last write is current.
 //! A write just after the fork of BGSAVE is not in the snapshot, and one just before SHUTDOWN SAVE is. Both may be older than
-//! every time that the snapshot and its file record. In that case the keys of both files are compared.
+//! every time that the snapshot and its file record, and a copy of the folder has new times. So in all other cases the keys of
+//! both files are compared.
 //!
 //! - `contents`: loads either file into a scratch server, and computes a digest of its keys
 
 mod contents;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{env, fs};
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use tracing::info;
 
 use crate::base::clock::Clock;
 use crate::base::file;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
+use crate::config::environment::UPGRADE_VARIABLE;
 use crate::config::redis::disk::AppendOnly;
 use crate::hub::Hub;
 use crate::persistence::redis::follow::source::ITEM_MAX_BYTES;
@@ -47,15 +49,24 @@ struct Beginning {
     latest: SystemTime,
 }
 
-/// Checks by their times that the snapshot is not older than the append-only file, if there is one. Returns a warning in that
-/// case.
+/// Refuses the cases in which [`check_keys`] has no snapshot of Redis to compare. Returns a warning if there is an append-only
+/// file.
 ///
 /// # Errors
 /// The server would start with outdated keys, or without any.
 pub fn check_times(names: &AppendOnly, config: &Config) -> anyhow::Result<Option<String>> {
     let Some(files) = Files::find(names, config) else { return Ok(None) };
-    if beginning(&files.snapshot).is_none_or(|begun| begun.latest < files.written) {
+    let Some(begun) = beginning(&files.snapshot) else {
         return Err(files.refusal(names, "may have changes that"));
+    };
+    // The usual advice would make Redis overwrite all that Larder has saved since it took over.
+    if begun.earliest.is_none() && begun.latest < files.written {
+        let log = files.log.display();
+        bail!(
+            "dir: {log} is newer than {}, which Larder has saved; if the folder was only copied, remove {log}; if a Redis \
+             has run here since, stop it with SHUTDOWN SAVE, which replaces that snapshot",
+            files.snapshot.display()
+        );
     }
     Ok(Some(format!(
         "{} is no longer kept up to date, so a Redis with appendonly yes would load old keys from it; remove it",
@@ -95,6 +106,10 @@ pub fn check_keys(
 
 impl Files {
     fn find(names: &AppendOnly, config: &Config) -> Option<Self> {
+        // An upgrade has its keys from the earlier program, and a refusal would lose them.
+        if env::var_os(UPGRADE_VARIABLE).is_some() {
+            return None;
+        }
         let snapshot = config.snapshot_path()?;
         // Without `appendonly yes`, only outdated keys would do harm. A cluster node loads no snapshot of a Redis.
         if names.request.is_none() && (config.is_clustered() || !snapshot.exists()) {
