@@ -14,9 +14,6 @@ use crate::hub::security::reloads::Reloaded;
 use crate::peer::node::Node;
 use crate::peer::transport::noise::{Secrets, stretch};
 
-/// A shorter secret, such as `change-me`, can be guessed from a recorded handshake.
-const LENGTH_MIN: usize = 16;
-
 /// The node's own key, which is empty without a secret, and another one that it accepts.
 type Keys = (Vec<u8>, Option<Vec<u8>>);
 
@@ -25,32 +22,11 @@ type Keys = (Vec<u8>, Option<Vec<u8>>);
 /// # Errors
 /// Other machines can reach the node, and a secret is missing or short.
 pub fn keys(config: &Config, listen: &[SocketAddr]) -> anyhow::Result<Keys> {
-    if !config.cluster_allow_insecure && !listen.iter().all(|address| address.ip().is_loopback()) {
-        check_lengths(config)?;
-    }
+    config.check_cluster_secret(listen.iter().map(SocketAddr::ip))?;
     let key = |secret: &Secret| {
         Some(secret.expose()).filter(|text| !text.is_empty()).map(|text| stretch(text, &config.cluster_name))
     };
     Ok((key(&config.cluster_secret).unwrap_or_default(), key(&config.cluster_secret_accepted)))
-}
-
-fn check_lengths(config: &Config) -> anyhow::Result<()> {
-    if config.cluster_secret.expose().is_empty() {
-        bail!(
-            "cluster-secret: required for nodes on other machines; set the same secret on all nodes \
-            (or cluster-allow-insecure, if the network is private)"
-        );
-    }
-    let secrets = [
-        ("cluster-secret", &config.cluster_secret),
-        ("cluster-secret-accepted", &config.cluster_secret_accepted),
-    ];
-    match secrets.iter().find(|(_, secret)| (1..LENGTH_MIN).contains(&secret.expose().len())) {
-        Some((name, _)) => bail!(
-            "{name}: must have at least {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one"
-        ),
-        None => Ok(()),
-    }
 }
 
 /// Starts a thread that gives the node new secrets from their files, if it has any. The thread ends with the node.

@@ -267,7 +267,13 @@ fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> an
         return Ok(Invocation::Print(file::render(&startup.config, &startup.overridden)));
     }
     if matches.get_flag("print-formats") {
-        return Ok(Invocation::Print(format!("{}\n", startup.config.format_levels())));
+        // A cluster node asks its next program like this before an upgrade, when a refusal still loses nothing.
+        let config = &startup.config;
+        if config.is_clustered() {
+            let addresses = if config.cluster_bind.is_empty() { &config.bind } else { &config.cluster_bind };
+            config.check_cluster_secret(addresses.iter().map(|address| address.ip))?;
+        }
+        return Ok(Invocation::Print(format!("{}\n", config.format_levels())));
     }
     startup.warnings.extend(append_only::check_times(&startup.append_only, &startup.config)?);
     // The path stays valid if the working directory changes.

@@ -1,6 +1,7 @@
 //! Passwords and other secrets, and the files from which they can come.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::Path;
 
 use crate::config::error::{InvalidValue, SettingError};
@@ -10,6 +11,9 @@ use crate::config::{Config, file};
 
 /// CONFIG GET shows this in place of a secret. Setting it changes nothing, so tools can restore what they have read.
 pub const HIDDEN: &str = "(hidden)";
+
+/// A shorter cluster secret, such as `change-me`, can be guessed from a recorded handshake.
+const CLUSTER_SECRET_LENGTH_MIN: usize = 16;
 
 /// A text that must not reach a log or a client.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -97,6 +101,35 @@ impl Value for Lines {
 }
 
 impl Config {
+    /// Checks the secrets of a node whose cluster port is at these addresses.
+    ///
+    /// # Errors
+    /// Other machines can reach the node, and a secret is missing or short.
+    pub fn check_cluster_secret(&self, mut ips: impl Iterator<Item = IpAddr>) -> Result<(), SettingError> {
+        if self.cluster_allow_insecure || ips.all(|ip| ip.is_loopback()) {
+            return Ok(());
+        }
+        if self.cluster_secret.expose().is_empty() {
+            return Err(SettingError::new(
+                "cluster-secret: required for nodes on other machines; set the same secret on all nodes (or \
+                 cluster-allow-insecure, if the network is private, or `bind 127.0.0.1` for nodes on this machine)",
+            ));
+        }
+        let secrets = [
+            ("cluster-secret", &self.cluster_secret),
+            ("cluster-secret-accepted", &self.cluster_secret_accepted),
+        ];
+        for (name, secret) in secrets {
+            if (1..CLUSTER_SECRET_LENGTH_MIN).contains(&secret.expose().len()) {
+                return Err(SettingError(format!(
+                    "{name}: must have at least {CLUSTER_SECRET_LENGTH_MIN} characters; `openssl rand -hex 32` makes a \
+                     good one"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the files of `requirepass` and `masterauth`.
     ///
     /// # Errors

@@ -34,6 +34,12 @@ pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<S
         thread::sleep(POLL);
         let fields = match ServerConnection::open(&patient).and_then(|mut link| info(&mut link)) {
             Ok(fields) => fields,
+            // The new program may honour a variable that the old one has ignored.
+            Err(why) if format!("{why:#}").contains("NOAUTH") => {
+                bail!(
+                    "the new program runs, and now needs a password; check it with `larder status -a PASSWORD`"
+                )
+            }
             Err(_) if clock.wall_ms() < answered_ms + CLOSED_MAX_MS => continue,
             Err(why) => bail!("the server has not come back: {why:#}; see its log"),
         };
