@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail};
 
 use crate::cli::redis_conf;
 use crate::config::param;
+use crate::config::redis::parameters::takes_one_value;
 use crate::config::sources::Setting;
 
 /// Flags that are not parameters. clap reads them.
@@ -83,10 +84,13 @@ fn take_values(name: &str, words: &mut VecDeque<String>) -> anyhow::Result<Strin
         Some(param) if count == 0 && param.name != "save" => {
             bail!("--{name}: missing value; expected {}", param.expects())
         }
-        Some(param) if count > 1 && !param.many => {
+        _ if count > 1 && takes_one_value(name) => {
             bail!(
                 "--{name}: expected one value, got {count}; quote a value with spaces, and name a file first"
             )
+        }
+        None if values.iter().any(|value| value.contains(" --")) => {
+            bail!("--{name}: its value has further flags; pass each word as an argument of its own")
         }
         _ => redis_conf::join_values(name, &values).with_context(|| format!("--{name}")),
     }

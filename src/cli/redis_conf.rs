@@ -8,6 +8,7 @@ use glob::{MatchOptions, glob_with};
 use crate::config::file;
 use crate::config::param;
 use crate::config::params::Config;
+use crate::config::redis::parameters::takes_one_value;
 use crate::config::sources::{Setting, Source, Startup};
 use crate::hub::security::user::password_hash;
 use crate::resp::args::Args;
@@ -67,7 +68,7 @@ pub fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
         let words = words.map_err(|_| anyhow!("{origin}: not UTF-8 text"))?;
         let Some((name, values)) = words.split_first() else { continue };
         // `requirepass` without its value must not leave the server open.
-        if param::find(name).is_some_and(|param| !param.many) && values.len() != 1 {
+        if takes_one_value(name) && values.len() != 1 {
             bail!(
                 "{origin}: {name}: expected one value, got {}; quote a value that is empty or has spaces",
                 values.len()

@@ -67,7 +67,11 @@ fn is_open_in(setting: &Setting, config: &Config) -> Option<bool> {
     } else if setting.is_named("aclfile") {
         // For Redis, a relative path begins in `dir`.
         let in_dir = |_| file::contents(&Path::new(&config.dir).join(&setting.text));
-        file::contents(Path::new(&setting.text)).or_else(in_dir).ok()?
+        match file::contents(Path::new(&setting.text)).or_else(in_dir) {
+            Ok(lines) => lines,
+            // A file that cannot be read may have been meant to protect the user.
+            Err(_) => return (!setting.text.is_empty()).then_some(false),
+        }
     } else {
         return None;
     };

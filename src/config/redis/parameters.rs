@@ -228,6 +228,17 @@ fn is_among(names: &[&str], name: &str) -> bool {
     })
 }
 
+/// Whether a known parameter takes exactly one value. Further words would swallow a file or a password.
+pub fn takes_one_value(name: &str) -> bool {
+    /// Those that Larder lacks, and that take several.
+    const LISTS: &[&str] =
+        &["loadmodule", "oom-score-adj-values", "rdma-bind", "rename-command", "sentinel", "shutdown-on-*"];
+    match param::find(name) {
+        Some(param) => !param.many,
+        None => effect(name, "") != Effect::Unchanged && !is_among(LISTS, &name.to_ascii_lowercase()),
+    }
+}
+
 /// The effect of giving the parameter `name` the value `text`.
 pub fn effect(name: &str, text: &str) -> Effect {
     // Redis has a few old names with underscores, such as `server_cpulist`.

@@ -11,8 +11,10 @@ const HONOURED: [(&str, [&str; 2]); 2] = [
     ("requirepass-file", ["REDIS_PASSWORD_FILE", "VALKEY_PASSWORD_FILE"]),
 ];
 /// Variables with further flags, and with the file of the users. Larder does not honour these.
-const WITH_FLAGS: [&str; 2] = ["REDIS_ARGS", "REDIS_EXTRA_FLAGS"];
+const WITH_FLAGS: [&str; 3] = ["REDIS_ARGS", "REDIS_EXTRA_FLAGS", "VALKEY_EXTRA_FLAGS"];
 const WITH_ACL_FILE: [&str; 2] = ["REDIS_ACLFILE", "VALKEY_ACLFILE"];
+/// The flags by which such a variable may ask for a password.
+const PROTECTING_FLAGS: [&str; 4] = ["requirepass", "--user", "--aclfile", "--include"];
 /// With `no`, a server must have a password. With `yes`, it may lack one.
 const ALLOW_EMPTY: &str = "ALLOW_EMPTY_PASSWORD";
 
@@ -75,8 +77,8 @@ impl PasswordVariables {
 
     /// The reason why the server must not be open, if a variable that sets no parameter asks for a password.
     pub fn objection(&self) -> Option<String> {
-        let has_flag =
-            |variable: &&str| self.value(variable).is_some_and(|flags| flags.contains("requirepass"));
+        let protects = |flags: &str| PROTECTING_FLAGS.iter().any(|flag| flags.contains(flag));
+        let has_flag = |variable: &&str| self.value(variable).is_some_and(protects);
         if let Some(variable) = WITH_FLAGS.into_iter().find(has_flag) {
             return Some(format!(
                 "{variable}: Larder does not read this variable, so it would need no password; put its flags on the \

@@ -15,6 +15,8 @@ fn with_files() -> Installation {
         ("off.conf", "user default off\nuser app on >hush ~* +@all\n"),
         ("acl.conf", "aclfile closed.acl\n"),
         ("both.conf", "requirepass hush\nuser default on nopass ~* +@all\nuser app on\n"),
+        ("lost.conf", "aclfile lost.acl\n"),
+        ("joined.conf", "pidfile x requirepass hush\n"),
         ("closed.acl", "user default on >hush ~* +@all\n"),
         ("open.acl", "user default on nopass ~* +@all\n"),
     ] {
@@ -67,6 +69,13 @@ fn a_start_that_would_lose_its_password_names_both_settings() {
         ("REDIS_PASSWORD=hush VALKEY_PASSWORD=hush2 redis-server", "REDIS_PASSWORD: ", "VALKEY_PASSWORD"),
         ("REDIS_PASSWORD= ALLOW_EMPTY_PASSWORD=no redis-server", "ALLOW_EMPTY_PASSWORD: ", "REDIS_PASSWORD"),
         ("REDIS_ARGS='--requirepass hush' redis-server", "REDIS_ARGS: ", "command line"),
+        ("REDIS_ARGS='--user default on >hush' redis-server", "REDIS_ARGS: ", "command line"),
+        ("VALKEY_EXTRA_FLAGS='--aclfile closed.acl' valkey-server", "VALKEY_EXTRA_FLAGS: ", "command line"),
+        ("LARDER_ACLFILE= redis-server lost.conf", "LARDER_ACLFILE: ", "lost.conf:1"),
+        ("redis-server --supervised no pass.conf", "--supervised: ", "name a file first"),
+        ("redis-server --pidfile x -requirepass hush", "--pidfile: ", "expected one value"),
+        ("redis-server --supervised 'no --requirepass hush'", "--supervised: ", "further flags"),
+        ("redis-server joined.conf", "joined.conf:1: ", "expected one value"),
         ("REDIS_ACLFILE=closed.acl redis-server", "REDIS_ACLFILE: ", "LARDER_ACLFILE"),
     ] {
         let why = installation.refusal(line);
