@@ -69,6 +69,8 @@ pub struct ChangedParameter {
 pub struct CommandSettings {
     /// The value of `user` for each user, if they differ from those of the configuration.
     pub users: Option<Vec<String>>,
+    /// The user `default` needs no password.
+    pub is_open: bool,
     /// The value of `replicaof`, if the server is a replica.
     pub primary: Option<String>,
 }
@@ -318,12 +320,20 @@ impl ConfigStore {
         if is_redis_conf {
             rewrite::rewrite(path, &old, &self.replacements(&config, commands)?).map_err(failed)?;
         } else {
-            file::rewrite(path, &config, &self.overridden).map_err(failed)?;
+            file::rewrite(path, &config, &self.still_overridden()).map_err(failed)?;
         }
         self.configured
             .lock()
             .extend(mutable_values(&config).filter(|(name, _)| !self.overridden.contains(name)));
         Ok(is_redis_conf)
+    }
+
+    /// The parameters that have the value of a variable or a flag. A password from CONFIG SET exists nowhere else, so the
+    /// file must get it.
+    fn still_overridden(&self) -> Vec<&'static str> {
+        let changed = self.changed_parameters();
+        let is_unchanged = |name: &&str| changed.iter().all(|change| change.name != *name);
+        self.overridden.iter().copied().filter(is_unchanged).collect()
     }
 
     /// The lines that a `redis.conf` needs to result in `config` and `commands`.
@@ -335,7 +345,8 @@ impl ConfigStore {
         let changed = self.changed_parameters();
         let is_changed = |name: &str| changed.iter().any(|change| change.name == name);
         let mut replacements = Vec::new();
-        for param in PARAMS.iter().filter(|param| !file::is_withheld(param, &self.overridden)) {
+        let still_overridden = self.still_overridden();
+        for param in PARAMS.iter().filter(|param| !file::is_withheld(param, &still_overridden)) {
             // At the next start, a flag that adds to the file's value would add to its own.
             let is_from_flag = self.overridden.contains(&param.name) && !param.adds_up();
             if is_from_flag && param.name == "databases" {
@@ -363,6 +374,10 @@ impl ConfigStore {
                 )));
             }
             replacements.push(Replacement::of("user", users.clone()));
+            // A start refuses a password beside an open user `default`.
+            if commands.is_open {
+                replacements.push(Replacement::of("requirepass", Vec::new()));
+            }
         }
         Ok(replacements)
     }

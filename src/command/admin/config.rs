@@ -203,7 +203,8 @@ fn rewrite(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let lines = |users: &UserRules| users.iter().map(|(name, rules)| format!("{name} {rules}")).collect();
     let primary =
         hub.persistence.status().primary.as_ref().map(|link| format!("{} {}", link.host, link.port));
-    let commands = CommandSettings { users: unsaved.as_ref().map(lines), primary };
+    let is_open = hub.security.users.default_user().is_open();
+    let commands = CommandSettings { users: unsaved.as_ref().map(lines), is_open, primary };
     let outcome = locks::with_reservation(cx, || hub.config.rewrite(&commands));
     let has_written_users = outcome.map_err(|error| Error::Custom(error.to_string()))?;
     if let Some(saved) = unsaved.filter(|_| has_written_users) {

@@ -110,3 +110,15 @@ fn a_rewrite_has_the_primary_and_never_defines_a_user_twice() {
     );
     assert!(client.line("CONFIG REWRITE").to_string().contains("--user would still define some"));
 }
+
+#[test]
+fn a_rewrite_keeps_the_password_that_commands_have_set_or_removed() {
+    let installation = Installation::new();
+    let line = "REDIS_PASSWORD=old redis-server redis.conf --save ''";
+    installation.write("redis.conf", "");
+    let server = installation.start(line);
+    server.connect().check_all("AUTH old => OK\nCONFIG SET requirepass new => OK\nCONFIG REWRITE => OK");
+    let server = installation.start(line);
+    server.connect().check_all("AUTH new => OK\nACL SETUSER default nopass => OK\nCONFIG REWRITE => OK");
+    installation.start("redis-server redis.conf").connect().check("GET key", "nil");
+}
