@@ -97,7 +97,14 @@ impl Console {
                 ..args.server.clone()
             };
         }
-        let (mut target, _) = defaults.target(&args.server)?;
+        let (mut target, _) = match defaults.target(&args.server) {
+            // redis-cli knows none of the server's variables, so a mistake in them must not stop it.
+            Err(_) if manner != Manner::Larder => {
+                let password = defaults.password.clone();
+                Defaults { environment: Default::default(), password }.target(&args.server)?
+            }
+            found => found?,
+        };
         // As in redis-cli, 0 sets no limit of its own.
         target.timeout = args.timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(target.timeout);
         let printer = printer(&args.output);

@@ -30,6 +30,7 @@ use crate::hub::Hub;
 use crate::hub::clients::{Client, NewClient, flag};
 use crate::hub::cluster::links::Link;
 use crate::hub::security::admission::displace_stranger;
+use crate::hub::security::audit::AuditEvent;
 use crate::hub::security::entrance;
 use crate::resp::error::code_of;
 use crate::server::connection::transfer::MovedConnection;
@@ -404,6 +405,12 @@ impl Acceptor {
         let config = self.hub.config.load();
         let tls = self.tls_config();
         if !self.hub.passes_protected_mode(connection.is_local, tls.is_some()) {
+            if config.audit_log {
+                let now_ms = self.hub.clock.wall_ms();
+                let client =
+                    Client::detached_between(connection.peer.clone(), connection.local.clone(), now_ms);
+                self.hub.audit(&client, AuditEvent::Denial, "refused a connection in protected mode");
+            }
             return self.reject(connection, PROTECTED_MODE_DENIED);
         }
         let worker = self.least_loaded();

@@ -26,7 +26,7 @@ impl Installation {
         let installation = Self(TempDir::new().expect("a folder"));
         let ours = env::var("LARDER_TEST_SERVER").ok().filter(|program| program.ends_with("/larder"));
         fs::create_dir(installation.path("bin")).expect("a folder");
-        for name in ["larder", "redis-server", "valkey-server"] {
+        for name in ["larder", "redis-cli", "redis-server", "valkey-server"] {
             let program = ours.as_deref().unwrap_or(env!("CARGO_BIN_EXE_larder"));
             symlink(program, installation.path("bin").join(name)).expect("a link");
         }
@@ -206,4 +206,12 @@ fn an_upgrade_learns_in_time_that_a_node_on_all_addresses_needs_a_secret() {
     let refused = installation.run(line, &[]);
     assert!(!refused.status.success() && refused.stderr.contains("`bind 127.0.0.1`"), "{}", refused.all());
     assert!(installation.run(line, &["--bind", "127.0.0.1"]).status.success());
+}
+
+#[test]
+fn the_client_ignores_mistakes_in_the_variables_of_the_server() {
+    let installation = Installation::new();
+    let server = installation.start("redis-server");
+    let finished = installation.run("LARDER_MISTAKE=1 redis-cli", &["-p", &server.port(), "PING"]);
+    assert_eq!(finished.stdout, "PONG\n", "{}", finished.all());
 }
