@@ -294,6 +294,10 @@ pub const GATEWAY_PENDING_MAX: usize = 512;
 pub const GATEWAY_PENDING_MIN: usize = 4;
 /// Expected size of a reply before the first has arrived.
 pub const GATEWAY_REPLY_GUESS_BYTES: usize = 64 * 1024;
+/// Least expected size of a reply at the beginning of a pipeline, because earlier pipelines say little about it.
+pub const GATEWAY_REPLY_RESET_BYTES: usize = 16 * 1024;
+/// Least room in `maxmemory-clients` that a request in flight takes, because a large reply may follow many small ones.
+pub const GATEWAY_REPLY_ROOM_BYTES: usize = 32 * 1024;
 /// Links for scripts from one worker to one node, for each protocol. Beyond that, scripts share links.
 pub const GATEWAY_SCRIPT_UPSTREAMS: usize = 32;
 /// Scripts that share a link as long as it answers, so that short ones are sent together.

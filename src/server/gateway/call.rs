@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::Waker;
 
-use crate::base::limits::GATEWAY_REPLY_GUESS_BYTES;
+use crate::base::limits::{GATEWAY_REPLY_GUESS_BYTES, GATEWAY_REPLY_RESET_BYTES};
 use crate::command::core::link::{REPLY_TOO_LARGE, Refusal};
 use crate::server::gateway::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
 
@@ -40,6 +40,12 @@ impl ReplyNotifier {
     /// The longest further reply that the client has room for.
     pub fn room_bytes(&self) -> usize {
         self.account.room_bytes(self.copies_replies.get())
+    }
+
+    /// Prepares for the client's next pipeline, when no request is pending.
+    pub fn reset(&self) {
+        self.copies_replies.set(false);
+        self.expected_reply_bytes.set(self.expected_reply_bytes.get().max(GATEWAY_REPLY_RESET_BYTES));
     }
 
     fn note_reply(&self, length: usize) {

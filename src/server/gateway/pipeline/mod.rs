@@ -592,7 +592,7 @@ impl Pipeline {
         if self.pending.is_empty() {
             self.barrier = false;
             self.has_deferred = false;
-            self.notifier.copies_replies.set(false);
+            self.notifier.reset();
             self.script_upstreams.clear();
             if let Some(gateway) = context.session.gateway_mut() {
                 gateway.pending_remote_view = 0;

@@ -1,7 +1,7 @@
 //! Backpressure: a request waits while its client or its upstreams have too much in flight.
 
 use super::{Pipeline, member_of, request_kind};
-use crate::base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN};
+use crate::base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES};
 use crate::cluster::routing::RoutingView;
 use crate::command::cluster::gateway::{GatewayPlan, PartTarget};
 use crate::resp::reply::Proto;
@@ -16,9 +16,10 @@ impl Pipeline {
         let notifier = &self.notifier;
         let kept_bytes = self.deferred_bytes + notifier.buffered_bytes.get();
         let expected_bytes = requests.saturating_mul(notifier.expected_reply_bytes.get());
+        let room_bytes = expected_bytes.max(requests * GATEWAY_REPLY_ROOM_BYTES);
         requests >= GATEWAY_PENDING_MAX
             || kept_bytes > self.high_watermark_bytes
-            || notifier.account.bytes().saturating_add(expected_bytes) > self.backlog_bytes
+            || notifier.account.bytes().saturating_add(room_bytes) > self.backlog_bytes
             || requests >= GATEWAY_PENDING_MIN
                 && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
     }

@@ -39,6 +39,25 @@ fn requests_are_sent_only_while_their_replies_fit_the_limit() {
 }
 
 #[test]
+fn a_slow_reader_gets_large_replies_that_follow_many_small_ones() {
+    const REQUESTS: usize = 500;
+    const VALUE_BYTES: usize = 100_000;
+    let cluster = start_measured(&["--maxmemory-clients", "16mb"]);
+    let key = key_of(&cluster, 1);
+    let mut client = connect(&cluster, 0);
+    client.cmd(&["SET", &key, &"x".repeat(VALUE_BYTES)]);
+    for _ in 0..60 {
+        assert_eq!(client.cmd(&["EXISTS", &key]).integer(), 1);
+    }
+    let id = client.line("CLIENT ID").integer();
+    client.send_raw(&encode(&["GET", &key]).repeat(REQUESTS));
+    cluster.wait("replies wait for the client", || field(&cluster, id, "omem") > 1 << 20);
+    for _ in 0..REQUESTS {
+        assert_eq!(client.reply().text().len(), VALUE_BYTES);
+    }
+}
+
+#[test]
 fn split_requests_respect_the_limit_of_a_slow_node() {
     const REQUESTS: usize = 400;
     const VALUE_BYTES: usize = 30_000;
