@@ -120,3 +120,21 @@ fn a_script_waits_for_its_turn_while_other_clients_go_on() {
     waiting.expect("11");
     transaction.expect("[21]");
 }
+
+#[test]
+fn the_memory_of_other_scripts_takes_no_room() {
+    const READ: &str = "redis.call('INCR', 'begun') return #redis.call('GET', 'large')";
+    let server = Server::start(&["--threads", "1", "--lua-memory-limit", "16mb"]);
+    let mut client = server.connect();
+    client.check_all("SETRANGE large 9999999 x => 10000000\nSETRANGE other 7499999 x => 7500000");
+    // The first write keeps each script on the worker, and so in one interpreter.
+    let keep = "redis.call('INCR', 'begun') kept = redis.call('GET', 'other')";
+    assert!(!client.cmd(&["EVAL", &format!("local kept {keep}"), "0"]).is_error());
+    assert_eq!(client.cmd(&["EVAL", READ, "0"]).to_string(), "10000000");
+    for (name, body) in [("keep", keep), ("read", READ)] {
+        let library =
+            format!("#!lua name={name}\nlocal kept redis.register_function('{name}', function() {body} end)");
+        assert_eq!(client.cmd(&["FUNCTION", "LOAD", &library]).text(), name);
+    }
+    client.check_all("FCALL keep 0 => nil\nFCALL read 0 => 10000000");
+}

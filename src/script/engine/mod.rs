@@ -34,8 +34,12 @@ const UNPROTECTED_TEXTS: [&str; 3] =
 /// Source name of every script, as error messages show it.
 const SCRIPT_SOURCE: &str = "@user_script";
 
-/// Smallest limit beyond which a run ends with a full garbage collection, in bytes.
-const FORCED_GC_MIN_BYTES: usize = 8 << 20;
+/// Least live data with which an interpreter is replaced after a run, unless that is over half of its limit.
+const KEPT_MIN_BYTES: usize = 8 << 20;
+/// A run ends with a full garbage collection if the heap has grown by the limit divided by this, since the last one.
+const GARBAGE_SHARE: usize = 8;
+/// Least memory of an element of `KEYS` or `ARGV`, beside its bytes.
+const WORD_BYTES: usize = 40;
 
 /// Heap size, beyond that of the libraries, up to which garbage collections are rare, in bytes.
 pub const SMALL_HEAP_BYTES: usize = 2 << 20;
@@ -117,6 +121,8 @@ pub struct Engine {
     limit_bytes: usize,
     /// Memory of the new interpreter with its libraries.
     base_bytes: usize,
+    /// The smallest size of the heap since the last full collection.
+    live_bytes: usize,
     tainted: bool,
 }
 
@@ -177,6 +183,7 @@ impl Engine {
             scripts,
             limit_bytes,
             base_bytes,
+            live_bytes: base_bytes,
             tainted: false,
         })
     }
@@ -292,7 +299,12 @@ impl Engine {
         run: RunInput<'_>,
     ) -> Result<(bool, Value), Error> {
         let Self { lua, bridge, sandbox, error_handler, .. } = self;
-        // The request bounds the memory of `KEYS` and `ARGV`. Without a limit mlua creates them without
+        // Lua does not collect when an allocation fails, so the data and garbage of other runs must take no room from this one.
+        bridge.limit_bytes.set(lua.used_memory() + self.limit_bytes);
+        if (run.keys.len() + run.argv.len()) * WORD_BYTES > self.limit_bytes {
+            return Err(failure::out_of_memory());
+        }
+        // The request bounds the bytes of `KEYS` and `ARGV`. Without a limit mlua creates them without
         // protected calls, and cannot fail. If an error returns before the limit is set again, `run` sets it.
         lua.set_memory_limit(0)?;
         let keys = keys_argv::sequence(lua, run.keys)?;
@@ -348,16 +360,15 @@ impl Engine {
         self.bridge.collector.catch_up(&self.lua);
         let used_bytes = self.lua.used_memory();
         self.bridge.set_long_gc_pause(&self.lua, used_bytes < self.base_bytes + SMALL_HEAP_BYTES);
-        // Lua does not collect when an allocation fails, so the next run needs room under a small limit, too.
-        let kept_bytes = (self.limit_bytes / 4).max(FORCED_GC_MIN_BYTES).min(self.limit_bytes / 2);
-        let limit = self.base_bytes + kept_bytes;
-        if used_bytes <= limit {
+        self.live_bytes = self.live_bytes.min(used_bytes);
+        if used_bytes <= self.live_bytes + self.limit_bytes / GARBAGE_SHARE {
             return;
         }
         let is_released = !runs_scripts || self.set_keys_argv(Value::Nil, Value::Nil).is_ok();
-        if !is_released || self.lua.gc_collect().is_err() || self.lua.used_memory() > limit {
-            self.tainted = true;
-        }
+        let is_collected = is_released && self.lua.gc_collect().is_ok();
+        self.live_bytes = self.lua.used_memory();
+        let kept_bytes = (self.limit_bytes / 4).max(KEPT_MIN_BYTES).min(self.limit_bytes / 2);
+        self.tainted |= !is_collected || self.live_bytes > self.base_bytes + kept_bytes;
     }
 
     /// Whether the interpreter must be replaced before the next run.
