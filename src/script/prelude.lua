@@ -149,7 +149,8 @@ function tables.foreachi(...)
 end
 
 -- table.sort runs in C, for quadratic time at worst. A comparison in Lua lets the hook interrupt it.
-local sorted_in_c = 16
+-- So C gets only a few elements, and only short strings.
+local sorted_in_c, compared_in_c = 16, 1024
 
 local function less(a, b) return a < b end
 
@@ -161,6 +162,10 @@ function tables.sort(...)
     return raw_sort(t, function(a, b) return order(a, b) end)
   end
   if #t > sorted_in_c then return raw_sort(t, less) end
+  for at = 1, #t do
+    local value = rawget(t, at)
+    if type(value) == 'string' and #value > compared_in_c then return raw_sort(t, less) end
+  end
   checkpoint()
   return raw_sort(t)
 end

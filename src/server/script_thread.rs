@@ -38,6 +38,7 @@ pub fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {
             error!("a script of {} panicked", waiter.client.peer);
             waiter.client.kill();
         }
+        worker.hub.scripting.running.note_served();
     }
 }
 
@@ -46,14 +47,14 @@ fn reject_queued_requests(hub: &Hub, requests: &Receiver<Arc<Waiter>>) {
     // `busy-reply-threshold` may be 0, for no such error.
     let Some(busy) = hub.scripting.running.busy_error(ShardSet::ALL) else { return };
     while let Ok(waiter) = requests.try_recv() {
-        let Some(mut parked) = take_request(hub, &waiter) else { continue };
+        hub.scripting.running.note_served();
+        let Some(mut parked) = take_request(&waiter) else { continue };
         parked.reply.error(&busy);
         return_request(hub, &waiter, parked, true);
     }
 }
 
-fn take_request(hub: &Hub, waiter: &Waiter) -> Option<Box<ParkedCommand>> {
-    hub.scripting.running.note_dequeued();
+fn take_request(waiter: &Waiter) -> Option<Box<ParkedCommand>> {
     waiter.take_for_offload()?.downcast().ok()
 }
 
@@ -67,7 +68,7 @@ fn return_request(hub: &Hub, waiter: &Waiter, parked: Box<ParkedCommand>, done: 
 }
 
 fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
-    let Some(mut parked) = take_request(&worker.hub, waiter) else { return };
+    let Some(mut parked) = take_request(waiter) else { return };
     parked.session.run_mode = RunMode::Offloaded;
     worker.refresh_now();
     let mut is_done = true;

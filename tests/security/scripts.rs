@@ -38,6 +38,7 @@ fn assert_can_be_killed(scripts: &[&str]) {
 fn long_calls_can_be_killed() {
     assert_can_be_killed(&[
         "local t, s = {}, string.rep('x', 500000) for at = 1, 1000000 do t[at] = s end table.sort(t)",
+        "local t, s = {}, ('\\0'):rep(7e6) for at = 1, 16 do t[at] = s end while true do table.sort(t) end",
         "local s = string.rep('x', 5000000) while true do s:upper() end",
         "local source = 'if a then ' .. string.rep('elseif a then ', 70000) while true do loadstring(source) end",
     ]);

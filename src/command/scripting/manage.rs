@@ -8,6 +8,7 @@ use crate::command::core::spec::rules::{AuditRule, GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Spec, category};
 use crate::command::scripting::eval::with_cache;
 use crate::command::scripting::interpreter_cache::{ScriptCache, parse_digest};
+use crate::command::scripting::run_control;
 use crate::hub::Hub;
 use crate::hub::scripting::running::ScriptKind;
 use crate::resp::args::Args;
@@ -123,9 +124,7 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn kill(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.hub.scripting.running.kill(ScriptKind::Script)?;
-    cx.reply.ok();
-    Ok(())
+    run_control::kill(cx, ScriptKind::Script)
 }
 
 fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -298,3 +298,17 @@ fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
     cx.must_offload = !cx.must_retry;
     ScriptStopReason::Restart
 }
+
+/// SCRIPT KILL and FUNCTION KILL.
+///
+/// # Errors
+/// No script of this kind runs, or it has written.
+pub fn kill(cx: &mut Cx<'_>, kind: ScriptKind) -> Result<(), Error> {
+    let running = &cx.hub.scripting.running;
+    let outcome = running.kill(kind);
+    // A script is not registered between its stop on a worker and its start on the thread for long scripts.
+    cx.must_retry = outcome == Err(Error::NotBusy) && running.has_offloaded() && !cx.data.keeps_locks;
+    outcome?;
+    cx.reply.ok();
+    Ok(())
+}

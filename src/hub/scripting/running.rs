@@ -100,7 +100,7 @@ pub struct RunningScripts {
     /// Number of scripts over `busy-reply-threshold`.
     over_threshold: AtomicUsize,
     offload_queue: Mutex<Option<Sender<Arc<Waiter>>>>,
-    /// Length of that queue.
+    /// The requests in that queue, and the one that the script thread serves.
     offloaded: AtomicUsize,
 }
 
@@ -129,8 +129,13 @@ impl RunningScripts {
         self.offload_queue.lock().as_ref().is_some_and(|sender| sender.send(waiter).is_ok())
     }
 
-    /// Records that the script thread has taken a request from its queue.
-    pub fn note_dequeued(&self) {
+    /// Whether the script thread has a request, which may not be registered yet.
+    pub fn has_offloaded(&self) -> bool {
+        self.offloaded.load(Ordering::Relaxed) != 0
+    }
+
+    /// Records that the script thread is done with a request.
+    pub fn note_served(&self) {
         self.offloaded.fetch_sub(1, Ordering::Relaxed);
     }
 

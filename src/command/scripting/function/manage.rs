@@ -8,6 +8,7 @@ use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::command::scripting::function::interpreter_cache::FunctionCache;
 use crate::command::scripting::function::{dump, list, shared};
+use crate::command::scripting::run_control;
 use crate::hub::Hub;
 use crate::hub::scripting::functions::{LibraryError, RestorePolicy};
 use crate::hub::scripting::running::ScriptKind;
@@ -211,7 +212,5 @@ pub fn clear_interpreter(hub: &Hub, worker: &mut WorkerState) {
 }
 
 fn kill(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.hub.scripting.running.kill(ScriptKind::Function)?;
-    cx.reply.ok();
-    Ok(())
+    run_control::kill(cx, ScriptKind::Function)
 }
