@@ -2,7 +2,8 @@
 //!
 //! EXEC locks the shards of all queued commands and watched keys, checks the watch flag, and runs the queue.
 //! Writers set the flag under the key's lock, so EXEC misses no change. A transaction with a script first takes the
-//! [turn](crate::hub::scripting::turn), because it cannot restart.
+//! [turn](crate::hub::scripting::turn), because it cannot restart. So does one that may add much memory, because all
+//! share the room above `maxmemory`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -166,8 +167,9 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
 
 fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
     let has_script = transaction.queue.iter().any(|(command, _)| command.spec.script.is_some());
-    let _turn = if has_script { Some(locks::take_turn(cx)?) } else { None };
-    check_memory(cx, transaction).map_err(|error| Error::exec_aborted_by(&error))?;
+    let needs_turn = has_script || may_add_much(cx, transaction);
+    let _turn = if needs_turn { Some(locks::take_turn(cx)?) } else { None };
+    check_memory(cx, transaction, has_script).map_err(|error| Error::exec_aborted_by(&error))?;
     let mut shards = cx.data.shards_of(cx.slot);
     for (command, args) in &transaction.queue {
         shards |= locks::needed_shards(&cx.data, command, args.as_args(), true);
@@ -182,16 +184,30 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     run_commands(cx, transaction)
 }
 
+/// The size of the requests that may add memory.
+fn written_bytes(transaction: &Transaction) -> usize {
+    let writes = transaction.queue.iter().filter(|(command, _)| command.spec.has(DENYOOM));
+    writes.map(|(_, args)| args.as_args().total_bytes()).sum()
+}
+
+/// Whether the writes of a transaction are large, or copy from other keys as COPY and the STORE commands do.
+fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
+    let keyspace = &cx.hub.keyspace;
+    let copies = |command: &Command| {
+        command.spec.has(DENYOOM) && command.spec.key_specs.iter().any(|keys| keys.has(RO))
+    };
+    !keyspace.is_slight(written_bytes(transaction))
+        || keyspace.limit_bytes() != 0 && transaction.queue.iter().any(|(command, _)| copies(command))
+}
+
 /// Evicts keys for a transaction that may use more memory, or rejects it.
-fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
+fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) -> Result<(), Error> {
     let grows = transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM));
     if grows && cx.data.rules.is_some() {
         rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
     }
-    let writes = transaction.queue.iter().filter(|(command, _)| command.spec.has(DENYOOM));
-    growth::make_room_for_transaction(cx, writes.map(|(_, args)| args.as_args().total_bytes()).sum())?;
+    growth::make_room_for_transaction(cx, written_bytes(transaction))?;
     // A script cannot evict under the locks of EXEC, and its flags decide what it may do without memory.
-    let has_script = transaction.queue.iter().any(|(command, _)| command.spec.script.is_some());
     let keyspace = &cx.hub.keyspace;
     cx.worker.has_exec_found_no_room = (grows || has_script)
         && keyspace.is_full_for(cx.session.db)

@@ -8,7 +8,7 @@ use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::registry::Command;
 use crate::command::core::spec::CommandGroup;
-use crate::command::core::spec::flags::{DENYOOM, WRITE};
+use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::dispatch::locks;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -70,13 +70,27 @@ pub fn check_pinned(cx: &Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<
 /// `OOM`, or as [`locks::without_locks`].
 pub fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
     check_pinned(cx, cx.session.db, key.bytes, bytes)?;
+    evict_for(cx, key, bytes)?;
+    take_room(cx, bytes)
+}
+
+/// The first half of [`make_room`], for a command that calls [`check`] later.
+///
+/// # Errors
+/// As [`locks::without_locks`].
+pub fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
     if bytes >= EVICTION_MIN_BYTES && !cx.data.keeps_locks {
         let keyspace = &cx.hub.keyspace;
         // The ceiling decides, also if no key may be evicted.
         let _ = locks::without_locks(cx, || keyspace.evict_for(key.shard, bytes))?;
     }
-    take_room(cx, bytes)
+    Ok(())
 }
+
+/// The error of a command whose temporary memory would exceed [`room_bytes`].
+pub const NO_ROOM_TO_WORK: Error = Error::Fixed(
+    "OOM command not allowed when its temporary memory would exceed 'maxmemory' by more than a quarter.",
+);
 
 /// Evicts for the `bytes` of a transaction's writes, before it takes its locks.
 ///
@@ -106,6 +120,9 @@ fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
 #[inline]
 pub fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
     let spec = command.spec;
+    if cx.session.caching.on && spec.has(READONLY) {
+        return check_tracked(cx, args);
+    }
     // Consumer groups grow through commands that Redis allows in a full memory.
     let may_grow = spec.has(DENYOOM) || spec.has(WRITE) && spec.group == CommandGroup::Stream;
     // A refusal would lose a write of the primary.
@@ -117,6 +134,18 @@ pub fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Resul
         rule_effects::reject_pinned_keys(cx.hub, cx.session, cx.session.db, command, args)?;
     }
     take_room(cx, bytes)
+}
+
+/// Checks a read whose keys will be tracked. The table of tracked keys shrinks only after the transaction or script.
+#[cold]
+fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    cx.worker.growth.estimated_bytes += COMMAND_BYTES + args.total_bytes();
+    let limit_bytes = cx.worker.config().clients_limit_bytes() as usize;
+    let is_full = limit_bytes != 0 && cx.hub.tracking.used_bytes() > limit_bytes;
+    if is_full && !cx.hub.keyspace.is_slight(cx.worker.growth.estimated_bytes) {
+        return Err(Error::Fixed("ERR the keys that this request would track exceed maxmemory-clients"));
+    }
+    Ok(())
 }
 
 /// Follows a command of a transaction or script, while its shards are locked.

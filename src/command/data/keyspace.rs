@@ -280,6 +280,10 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if from_db == to_db && from.bytes == to.bytes {
         return Err(Error::SameObject);
     }
+    let source_bytes = cx.data.find(&from).map_or(0, |found| cx.data.db(&from).entry_bytes(found));
+    if source_bytes > growth::room_bytes(cx) {
+        growth::evict_for(cx, &to, source_bytes)?;
+    }
     if cx.data.get(&from).is_none() {
         cx.reply.integer(0);
         return Ok(());

@@ -44,6 +44,20 @@ impl Keyspace {
         self.limit_bytes() != 0 && self.counted_bytes() > self.ceiling_bytes()
     }
 
+    /// The bytes by which the memory exceeds the limit and a slight growth.
+    #[inline]
+    pub fn excess_bytes(&self) -> usize {
+        if self.limit_bytes() == 0 {
+            return 0;
+        }
+        self.counted_bytes().saturating_sub(self.limit_bytes().saturating_add(self.slight_bytes())) as usize
+    }
+
+    /// Whether a transaction may add this many bytes whatever others do.
+    pub fn is_slight(&self, bytes: usize) -> bool {
+        self.limit_bytes() == 0 || bytes as u64 <= self.slight_bytes()
+    }
+
     /// Evicts for a write that has added `bytes`, so that the next one finds room below the ceiling. Later writes evict a
     /// slight excess. The caller must hold no lock.
     pub fn evict_after(&self, shard: usize, bytes: usize) {

@@ -78,3 +78,51 @@ fn without_eviction_small_scripts_end_or_do_not_begin() {
     client.check("DEL large", "1");
     assert_eq!(write(&mut client, "next:", 5), "\"done\"");
 }
+
+#[test]
+fn large_transactions_do_not_take_each_others_room() {
+    let server =
+        Server::start(&["--maxmemory", "32mb", "--maxmemory-policy", "volatile-lru", "--threads", "4"]);
+    server.connect().check("SETRANGE source 4999999 x", "5000000");
+    let copy = |client: usize| {
+        let mut connection = server.connect();
+        for round in 0..15 {
+            let key = format!("copy:{client}:{round}");
+            connection.check_all(&format!(
+                "MULTI => OK\nCOPY source {key} => QUEUED\nEXPIRE {key} 9000 => QUEUED\nEXEC => [1, 1]"
+            ));
+        }
+    };
+    std::thread::scope(|scope| {
+        for client in 0..4 {
+            scope.spawn(move || copy(client));
+        }
+    });
+    // Alone, a command evicts for more than a quarter.
+    server.connect().check_all("SETRANGE source 9999999 x => 10000000\nCOPY source large => 1");
+}
+
+#[test]
+fn reads_and_libraries_have_bounds_too() {
+    let server = Server::start(&["--maxmemory", "32mb"]);
+    let mut client = server.connect().hello3();
+    client.check("CLIENT TRACKING ON", "OK");
+    let reads = "local start = ('x'):rep(1e5) for at = 1, 1000 do redis.call('GET', start .. at) end";
+    let refused = client.cmd(&["EVAL", reads, "0"]).to_string();
+    assert!(refused.contains("exceed maxmemory-clients"), "{refused}");
+
+    let mut client = server.connect();
+    let fill = "for at = ARGV[1], ARGV[1] + 99999 do redis.call('SADD', 'set', at) end";
+    for part in 0..4 {
+        assert!(!client.cmd(&["EVAL", fill, "0", &(part * 100_000).to_string()]).is_error());
+    }
+    let refused = client.line("ZUNIONSTORE union 1 set").to_string();
+    assert!(refused.starts_with("-OOM") && refused.contains("temporary memory"), "{refused}");
+
+    let comment = "x".repeat(3 << 20);
+    let library =
+        |name| format!("#!lua name={name}\nredis.register_function('{name}', function() end) --{comment}");
+    let names = ["a", "b", "c", "d", "e", "f"];
+    let replies = names.map(|name| client.cmd(&["FUNCTION", "LOAD", &library(name)]).to_string());
+    assert!(replies[0] == "\"a\"" && replies[5].contains("lua-memory-limit"), "{replies:?}");
+}

@@ -69,6 +69,8 @@ pub const VARIANTS: &[Way] = &[
     way("appends", "APPEND @v $1000", 48),
     way("compressed payloads", "RESTORE @# 0 payload", 10),
     Way { setup: &[("RPUSH @v $1000", 3)], ..way("copies", "COPY @v @#", 24) },
+    Way { setup: &[("RPUSH @v 1^50000", 20)], ..way("elements to sort", "SORT @v LIMIT 0 1", 1) },
+    Way { forms: PLAIN, ..way("arguments of a script", "EVAL return 0 ?^700000", 1) },
     Way { setup: STRING, ..way("bit operations", "BITOP NOT @# @v", 24) },
     Way { setup: &[("SADD @v #$1000", 3)], ..way("unions", "SUNIONSTORE @# @v", 24) },
     Way { setup: &[("ZADD @v 1 #$1000", 3)], ..way("ranges", "ZRANGESTORE @# @v 0 -1", 24) },

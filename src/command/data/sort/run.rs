@@ -60,8 +60,9 @@ pub fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Resu
         options.alpha = true;
         options.by = None;
     }
+    let elements_max = growth::room_bytes(cx) / (size_of::<TextRef<'_>>() + 2 * size_of::<SortItem<'_>>());
     let outcome = match value {
-        Some(value) => sort_elements(&cx.data, value, &options, &mut lookups),
+        Some(value) => sort_elements(&cx.data, value, &options, &mut lookups, elements_max),
         None => Ok(Vec::new()),
     };
     let items = outcome?;
@@ -86,14 +87,15 @@ fn resolve_limit(limit: Limit, len: usize) -> Range<usize> {
 /// Returns the requested elements in order.
 ///
 /// # Errors
-/// `WRONGTYPE`, or a weight that is not a number.
+/// `WRONGTYPE`, a weight that is not a number, or more than `elements_max` elements to sort.
 fn sort_elements<'d>(
     data: &'d Data<'_>,
     value: ValueRef<'d>,
     options: &SortOptions<'_>,
     lookups: &mut Lookups,
+    elements_max: usize,
 ) -> Result<Vec<SortItem<'d>>, Error> {
-    let elements = load(value, options)?;
+    let elements = load(value, options, elements_max)?;
     let mut items = Vec::with_capacity(elements.len());
     if options.as_stored {
         items.extend(elements.into_iter().map(|element| SortItem { element, weight: SortWeight::Itself }));
@@ -130,12 +132,19 @@ fn sort_elements<'d>(
 }
 
 /// Loads the elements to sort, or only the requested ones if their order is already given.
-fn load<'d>(value: ValueRef<'d>, options: &SortOptions<'_>) -> Result<Vec<TextRef<'d>>, Error> {
-    let requested = |len| if options.as_stored { resolve_limit(options.limit, len) } else { 0..len };
+fn load<'d>(
+    value: ValueRef<'d>,
+    options: &SortOptions<'_>,
+    elements_max: usize,
+) -> Result<Vec<TextRef<'d>>, Error> {
+    let requested = |len| {
+        let range = if options.as_stored { resolve_limit(options.limit, len) } else { 0..len };
+        if range.len() > elements_max { Err(growth::NO_ROOM_TO_WORK) } else { Ok(range) }
+    };
     let is_reverse = options.as_stored && options.descending;
     Ok(match value {
         ValueRef::List(list) => {
-            let range = requested(list.len());
+            let range = requested(list.len())?;
             if is_reverse {
                 list.iter().rev().skip(range.start).take(range.len()).map(TextRef::from).collect()
             } else {
@@ -143,11 +152,11 @@ fn load<'d>(value: ValueRef<'d>, options: &SortOptions<'_>) -> Result<Vec<TextRe
             }
         }
         ValueRef::Set(set) => {
-            let range = requested(set.len());
+            let range = requested(set.len())?;
             set.iter().skip(range.start).take(range.len()).map(TextRef::from).collect()
         }
         ValueRef::SortedSet(sorted) => {
-            let range = requested(sorted.len());
+            let range = requested(sorted.len())?;
             let first = if is_reverse { sorted.len().wrapping_sub(1 + range.start) } else { range.start };
             sorted.range(first, range.len(), is_reverse).map(|(member, _)| TextRef::from(member)).collect()
         }

@@ -16,6 +16,7 @@ use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::elements::check_repeats;
+use crate::command::data::growth;
 use crate::command::data::zset::{
     parse_at_least, parse_number, store_members, to_small_bytes, write_header, write_member,
 };
@@ -316,8 +317,11 @@ fn inputs<'d>(data: &'d Data<'_>, keys: &[&[u8]], weights: Option<&[f64]>) -> Ve
     inputs.collect()
 }
 
-/// Returns the members of all inputs. Scores are combined in the order of the inputs.
-fn union(inputs: &[WeightedInput<'_>], aggregate: Aggregate) -> Vec<(SmallBytes, f64)> {
+/// Memory of a member of the result while it is built, beside a long text.
+const MEMBER_BYTES: usize = 96;
+
+/// Returns the members of all inputs, or more than `max` of them. Scores are combined in the order of the inputs.
+fn union(inputs: &[WeightedInput<'_>], aggregate: Aggregate, max: usize) -> Vec<(SmallBytes, f64)> {
     let mut result: Vec<(SmallBytes, f64)> = Vec::new();
     let mut index: HashTable<usize> = HashTable::new();
     for input in inputs {
@@ -332,7 +336,7 @@ fn union(inputs: &[WeightedInput<'_>], aggregate: Aggregate) -> Vec<(SmallBytes,
                     result.push((text, score));
                 }
             }
-            true
+            result.len() <= max
         });
     }
     result
@@ -364,8 +368,8 @@ fn inter(
 /// ZDIFF copies an input that is this many times smaller than the first one.
 const SMALL_INPUT_DIVISOR: usize = 8;
 
-/// Returns the members of the first input that are in no other input.
-fn diff(inputs: &[WeightedInput<'_>]) -> Vec<(SmallBytes, f64)> {
+/// Returns the members of the first input that are in no other input, or more than `max` of them.
+fn diff(inputs: &[WeightedInput<'_>], max: usize) -> Vec<(SmallBytes, f64)> {
     let mut result = Vec::new();
     let Some((first, others)) = inputs.split_first() else { return result };
     // Asking a small input about each member of a large one would be quadratic in all.
@@ -383,7 +387,7 @@ fn diff(inputs: &[WeightedInput<'_>]) -> Vec<(SmallBytes, f64)> {
         if !is_excluded && large.iter().all(|other| other.members.score(member).is_none()) {
             result.push((to_small_bytes(member), score));
         }
-        true
+        result.len() <= max
     });
     result
 }
@@ -414,21 +418,25 @@ fn combine(
     look_up(cx, &keys)?;
     let options = AlgebraOptions::parse(words, keys.len(), operation, kind)?;
     let mut inputs = inputs(&cx.data, &keys, options.weights.as_deref());
-    if operation == ZsetOperation::Diff {
-        return Ok((diff(&inputs), options));
+    if operation != ZsetOperation::Diff {
+        inputs.sort_by_key(|input| input.members.len());
     }
-    inputs.sort_by_key(|input| input.members.len());
+    let max = growth::room_bytes(cx) / MEMBER_BYTES;
     let members = match operation {
-        ZsetOperation::Union => union(&inputs, options.aggregate),
+        ZsetOperation::Diff => diff(&inputs, max),
+        ZsetOperation::Union => union(&inputs, options.aggregate, max),
         _ => {
             let mut members = Vec::new();
             inter(&inputs, options.aggregate, |member, score| {
                 members.push((to_small_bytes(member), score));
-                true
+                members.len() <= max
             });
             members
         }
     };
+    if members.len() > max {
+        return Err(growth::NO_ROOM_TO_WORK);
+    }
     Ok((members, options))
 }
 

@@ -326,10 +326,18 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
 /// As [`without_locks`], also if a long script has the turn.
 #[inline]
 pub fn take_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
-    match Turn::try_take(cx.hub) {
-        Some(turn) => Ok(turn),
-        None => wait_for_turn(cx),
+    let turn = match Turn::try_take(cx.hub) {
+        Some(turn) => turn,
+        None => wait_for_turn(cx)?,
+    };
+    // The last holder may not have evicted for its writes yet, and this one needs the room below the ceiling.
+    let keyspace = &cx.hub.keyspace;
+    let excess_bytes = keyspace.excess_bytes();
+    if excess_bytes != 0 {
+        let shard = cx.data.shard_map().any_shard(cx.now_ms);
+        without_locks(cx, || keyspace.evict_after(shard, excess_bytes))?;
     }
+    Ok(turn)
 }
 
 #[inline(never)]

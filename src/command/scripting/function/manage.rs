@@ -166,6 +166,16 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         return Err(conflict_error(LibraryError::Library(name.name), true));
     }
+    let present = cx.hub.scripting.functions.current();
+    let replaced_bytes = present.get(&name.name).map_or(0, |library| library.source.len());
+    let bytes = (present.bytes() + source.len()).saturating_sub(replaced_bytes);
+    drop(present);
+    // The libraries are outside of `maxmemory`, so a small server must not take the most that a set can have.
+    if bytes as u64 > cx.worker.config().lua_limit_bytes() {
+        return Err(Error::Fixed(
+            "ERR Function libraries exceed lua-memory-limit: delete a library and try again",
+        ));
+    }
     let library = with_cache(cx, |cx, cache| cache.describe(cx, source))?;
     cx.hub.scripting.functions.load(library, replaces).map_err(|conflict| conflict_error(conflict, true))?;
     cx.reply.bulk(name.name.as_bytes());
