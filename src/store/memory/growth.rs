@@ -46,7 +46,7 @@ impl Keyspace {
 
     /// The bytes by which the memory exceeds the limit and a slight growth.
     #[inline]
-    pub fn excess_bytes(&self) -> usize {
+    pub fn overflow_bytes(&self) -> usize {
         if self.limit_bytes() == 0 {
             return 0;
         }

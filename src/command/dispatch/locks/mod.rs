@@ -332,10 +332,10 @@ pub fn take_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
     };
     // The last holder may not have evicted for its writes yet, and this one needs the room below the ceiling.
     let keyspace = &cx.hub.keyspace;
-    let excess_bytes = keyspace.excess_bytes();
-    if excess_bytes != 0 {
+    let overflow_bytes = keyspace.overflow_bytes();
+    if overflow_bytes != 0 {
         let shard = cx.data.shard_map().any_shard(cx.now_ms);
-        without_locks(cx, || keyspace.evict_after(shard, excess_bytes))?;
+        without_locks(cx, || keyspace.evict_after(shard, overflow_bytes))?;
     }
     Ok(turn)
 }
