@@ -250,7 +250,9 @@ fn purge(source: &Keyspace, now_ms: u64) {
     let removals = source.removals();
     let others = source.entries(0);
     let flag = Arc::new(AtomicBool::new(false));
-    let watched = held.keys().next().cloned();
+    // A stale entry has ended for clients already, so its removal is no change. A key without a TTL is never stale.
+    let lasting = held.iter().filter(|(_, (_, expires_at_ms, _))| expires_at_ms.is_none());
+    let watched = lasting.map(|(key, _)| key.clone()).min();
     if let Some(key) = &watched {
         source.lock(source.shard_map().key(key).shard).db(0).watch(key, Arc::clone(&flag));
     }
