@@ -113,8 +113,9 @@ fn the_health_check_has_the_password_and_the_port_of_the_server() {
     let mut client = server.connect();
     client.check_all("AUTH hush => OK\nCONFIG RESETSTAT => OK");
     assert!(is_healthy());
+    // The password goes only to a port of the configuration.
     let in_image = "REDIS_PASSWORD=hush LARDER_IN_IMAGE=yes LARDER_METRICS_PORT=0 larder healthcheck";
-    assert!(installation.run(in_image, &["-p", &port]).status.success());
+    assert!(installation.run(&format!("LARDER_PORT={port} {in_image}"), &[]).status.success());
     wait_until("both checks have logged in", || {
         client.line("INFO commandstats").text().contains("cmdstat_auth:calls=2,")
     });
