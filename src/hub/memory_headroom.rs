@@ -13,6 +13,9 @@
 //! grows as soon as a client reports more, and shrinks slowly. While it exceeds the allowance, freed pages return to the
 //! system at once. The buffers of evicted clients would otherwise add a fifth of `maxmemory` for a moment.
 //!
+//! Large writes can replace the whole cache between two adjustments. Their threads often cannot reuse the freed pages, which belong
+//! to the arenas of other threads. So such writes check the resident memory themselves, and return those pages at once.
+//!
 //! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
 //! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
 
@@ -20,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::lock::Mutex;
 use crate::base::os::{OS, OperatingSystem};
-use crate::metrics::allocator::{PageRelease, set_page_release};
+use crate::metrics::allocator::{self, PageRelease, set_page_release};
 use crate::store::keyspace::Keyspace;
 
 /// Resident memory may exceed `maxmemory` by this part of it,
@@ -45,12 +48,18 @@ const GROWTH_DIVISOR: u64 = 4;
 /// Part of the unused headroom that each adjustment releases from the reserve.
 const RELEASE_DIVISOR: u64 = 16;
 
+/// Large writes check the resident memory each time they have added this part of `maxmemory`, and at least `ALLOWANCE_BYTES`.
+/// Resident memory may exceed `maxmemory` by as much before they return the freed pages.
+const TURNOVER_DIVISOR: u64 = 8;
+
 /// State of the reserve.
 #[derive(Debug)]
 pub struct MemoryHeadroom {
     baseline_bytes: u64,
     /// The part of the reserve for clients. It changes under the lock of `last`.
     client_bytes: AtomicU64,
+    /// The bytes of large writes since their last check.
+    written_bytes: AtomicU64,
     last: Mutex<LastAdjustment>,
 }
 
@@ -66,7 +75,12 @@ struct LastAdjustment {
 impl MemoryHeadroom {
     /// Starts without a reserve. The present resident memory becomes the baseline of the program itself.
     pub fn with_current_baseline() -> Self {
-        Self { baseline_bytes: OS.resident_bytes(), client_bytes: AtomicU64::new(0), last: Mutex::default() }
+        Self {
+            baseline_bytes: OS.resident_bytes(),
+            client_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
+            last: Mutex::default(),
+        }
     }
 
     /// Memory of the data and, as in Redis, of the program. Resident memory beyond it is fragmentation. Without the
@@ -120,6 +134,25 @@ impl MemoryHeadroom {
             keyspace.reserve_bytes(limit_bytes, kept_bytes + needed_bytes);
         }
         needed_bytes > 0 && keyspace.reserved_bytes() > 0
+    }
+
+    /// Counts a large write before it takes its memory. Returns freed pages to the system if the server has too many.
+    pub fn before_large_write(&self, keyspace: &Keyspace, bytes: usize) {
+        let limit_bytes = keyspace.limit_bytes();
+        let step_bytes = (limit_bytes / TURNOVER_DIVISOR).max(ALLOWANCE_BYTES);
+        let bytes = bytes as u64;
+        if limit_bytes == 0 || self.written_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes < step_bytes {
+            return;
+        }
+        self.written_bytes.store(0, Ordering::Relaxed);
+        let grown_bytes = OS.resident_bytes().saturating_sub(self.baseline_bytes);
+        // A purge changes the allocator's settings for a moment, so it must not overlap with an adjustment.
+        if grown_bytes > limit_bytes.saturating_add(step_bytes)
+            && let Some(_alone) = self.last.try_lock()
+        {
+            // After a failure the pages return a little later.
+            let _ = allocator::purge();
+        }
     }
 
     fn set_client_bytes(&self, last: &mut LastAdjustment, bytes: u64) {

@@ -110,6 +110,9 @@ fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
         return Err(Error::OutOfMemory);
     }
     cx.worker.growth.estimated_bytes += bytes;
+    if bytes >= EVICTION_MIN_BYTES {
+        cx.hub.process.memory_headroom.before_large_write(&cx.hub.keyspace, bytes);
+    }
     Ok(())
 }
 

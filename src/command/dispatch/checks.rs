@@ -76,7 +76,11 @@ fn check_memory(
     if wanted_bytes == 0 && !worker.hub.keyspace.is_full_for(session.db) {
         return Ok(());
     }
-    evict(worker, session.db, command, args, wanted_bytes)
+    evict(worker, session.db, command, args, wanted_bytes)?;
+    if wanted_bytes != 0 {
+        worker.hub.process.memory_headroom.before_large_write(&worker.hub.keyspace, wanted_bytes);
+    }
+    Ok(())
 }
 
 /// Returns whether this node does not serve a database. A gateway still queues the commands of its transactions.
