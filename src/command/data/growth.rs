@@ -144,7 +144,9 @@ pub fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Resul
 fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.worker.growth.estimated_bytes += COMMAND_BYTES + args.total_bytes();
     let limit_bytes = cx.worker.config().clients_limit_bytes() as usize;
-    let is_full = limit_bytes != 0 && cx.hub.tracking.used_bytes() > limit_bytes;
+    // Keys that another thread drops from the table wait as invalidations until this request ends.
+    let held_bytes = cx.hub.tracking.used_bytes() + cx.session.client.outbox_bytes();
+    let is_full = limit_bytes != 0 && held_bytes > limit_bytes;
     if is_full && !cx.hub.keyspace.is_slight(cx.worker.growth.estimated_bytes) {
         return Err(Error::Fixed("ERR the keys that this request would track exceed maxmemory-clients"));
     }

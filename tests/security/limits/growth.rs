@@ -107,7 +107,9 @@ fn reads_and_libraries_have_bounds_too() {
     let server = Server::start(&["--maxmemory", "32mb"]);
     let mut client = server.connect().hello3();
     client.check("CLIENT TRACKING ON", "OK");
-    let reads = "local start = ('x'):rep(1e5) for at = 1, 1000 do redis.call('GET', start .. at) end";
+    // After its write, the script stays on the worker, which then sends no invalidations.
+    let reads = "redis.call('SET', 'first', 1) \
+        local start = ('x'):rep(1e5) for at = 1, 1000 do redis.call('GET', start .. at) end";
     let refused = client.cmd(&["EVAL", reads, "0"]).to_string();
     assert!(refused.contains("exceed maxmemory-clients"), "{refused}");
 
