@@ -90,7 +90,7 @@ impl PageAccess {
     }
 
     /// Runs `log_in`, unless the address has sent too many wrong passwords. The rate is that of a client's connection.
-    /// `log_in` learns whether the audit log has this login already.
+    /// The argument of `log_in` is true if this login was audited within the last minute.
     fn attempt(
         &self,
         from: IpAddr,

@@ -4,7 +4,7 @@ use crate::config::error::InvalidValue;
 use crate::config::param::ValueKind;
 use crate::config::types::{Value, parse_memory};
 
-/// The size for buffers that a server with this `maxmemory` can afford: a quarter, which the store can reserve for them.
+/// The default limit for client buffers and for a Lua heap: a quarter of `maxmemory`, within 16 to 64 MB.
 fn buffer_bytes(maxmemory_bytes: u64) -> u64 {
     const MIN_BYTES: u64 = 16 << 20;
     const MAX_BYTES: u64 = 64 << 20;

@@ -1,4 +1,4 @@
-//! When the hook runs, and when it asks the host whether the script must end.
+//! Decides how often Lua's instruction hook runs, and which of its calls check for SCRIPT KILL and the time limits.
 //!
 //! Lua calls the hook after a number of instructions, the stride. That is no measure of time: an addition of two long
 //! strings of digits takes a tenth of a second. So the stride is short, and the hook mostly reads only the clock. A slow stride

@@ -293,7 +293,7 @@ impl<'a> ScriptRun<'a> {
 
 /// Marks a script that has changed nothing for a new start on the thread for long scripts.
 fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
-    // The client may still wait for proxied replies to earlier requests, which must come first.
+    // The request is retried instead while the gateway owes the client earlier replies, or the thread's queue is full.
     cx.must_retry = cx.session.pending_remote_view() != 0 || !cx.hub.scripting.running.has_room_to_offload();
     cx.must_offload = !cx.must_retry;
     ScriptStopReason::Restart

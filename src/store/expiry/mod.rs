@@ -58,7 +58,7 @@ pub struct ExpiryIndex {
 /// The place at which a search among the expired entries continues.
 struct Selection {
     from: Bound,
-    /// Bound of the set at that place.
+    /// The key in `ExpiryIndex::sets` of the set that contains `from`.
     bound: Bound,
     /// Bound of the following set, if that may have expired entries.
     next: Option<Bound>,
