@@ -60,7 +60,7 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Seeds that belong to other clusters.
     foreign_seeds: Vec<String>,
-    /// The program of the nodes that start later, in place of Larder's binary.
+    /// The program of the nodes that start later, in place of Larder's binary. At first, it is `LARDER_TEST_SERVER`.
     pub program: Option<String>,
     /// See [`Cluster::skew_clocks`].
     clock_skew: Option<ClockSkew>,
@@ -180,7 +180,7 @@ impl Cluster {
             dir: TempDir::new().expect("a directory"),
             nodes: Vec::new(),
             foreign_seeds: Vec::new(),
-            program: None,
+            program: std::env::var("LARDER_TEST_SERVER").ok(),
             clock_skew: None,
             is_redis: false,
             password: None,
