@@ -6,12 +6,19 @@
 groups:
   - name: larder-recorded
     rules:
-      # One series with the label `node` for each target. A target that stops answering keeps its last name, and one that
-      # has never answered is named by its address.
+      # One series with the label `node` for each target. A target that stops answering keeps its last name, also if it gave
+      # that only between two evaluations. One that has never answered is named by its address.
       - record: instance:larder_node:info
         expr: >-
           topk by (job, instance) (1, max by (job, instance, node) (larder_node_info))
-          or on (job, instance) (instance:larder_node:info and on (job, instance) up)
+          or on (job, instance) (
+            instance:larder_node:info and on (job, instance) up
+            unless on (job, node) label_replace(up, "node", "$1", "instance", "(.*)")
+          )
+          or on (job, instance) (
+            topk by (job, instance) (1, max by (job, instance, node) (last_over_time(larder_node_info[10m])))
+            and on (job, instance) up
+          )
           or on (job, instance) label_replace(group by (job, instance) (up{job=~"larder.*"}), "node", "$1", "instance", "(.*)")
 
       # Nodes that do not answer Prometheus. DNS drops a dead container at once, so only the other nodes still know it.

@@ -118,6 +118,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="LarderNodeDown", node="cache-a"}', value: 1}
           - {labels: '{alertname="LarderNodeDown", node="b:9121"}', value: 1}
+  - name: a node answers only between two evaluations, and still has one alert, with its name
+    interval: 20s
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
+      - {series: 'up{job="larder", instance="b:9121"}', values: '0 1 0x200'}
+      - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '_ 1 stale'}
+      - {series: 'larder_cluster_node_down{job="larder", instance="a:9121", node="cache-b"}', values: '_x3 1x200'}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="LarderNodeDown", node="cache-b"}', value: 1}
   - name: a node is cut off, and takes the others for dead
     interval: 1m
     input_series:
