@@ -180,7 +180,7 @@ impl Cluster {
             dir: TempDir::new().expect("a directory"),
             nodes: Vec::new(),
             foreign_seeds: Vec::new(),
-            program: std::env::var("LARDER_TEST_SERVER").ok(),
+            program: env::var("LARDER_TEST_SERVER").ok(),
             clock_skew: None,
             is_redis: false,
             password: None,

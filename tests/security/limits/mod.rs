@@ -173,16 +173,8 @@ fn tag(cluster: &Cluster) -> String {
 
 fn start_cluster(replicas: &str) -> Cluster {
     let port = GATEWAY_PORT.to_string();
-    let mut cluster = Cluster::prepare(&[
-        "--maxmemory",
-        MAXMEMORY,
-        "--gateway-port",
-        &port,
-        "--cluster-replicas",
-        replicas,
-    ]);
-    cluster.program = std::env::var("LARDER_TEST_SERVER").ok();
-    cluster.bootstrap(2);
+    let flags = ["--maxmemory", MAXMEMORY, "--gateway-port", &port, "--cluster-replicas", replicas];
+    let cluster = Cluster::start(2, &flags);
     cluster.wait_ok();
     cluster
 }
