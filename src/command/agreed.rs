@@ -31,12 +31,42 @@ const USERS_BYTES: usize = 120 * 1024;
 const LIBRARIES_BYTES: usize = 384 * 1024;
 const RULES_BYTES: usize = 64 * 1024;
 const PARAMETERS_BYTES: usize = 8 * 1024;
-/// Room beyond the budget of the users that only [`revoke`] uses. A rule that removes a permission needs bytes, too.
-const REVOCATIONS_BYTES: usize = 64 * 1024;
+/// Room beyond the budget of the users, for the changes of a higher [`Urgency`].
+const REVOCATIONS_BYTES: usize = 48 * 1024;
+const LOCK_OUTS_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(
-    USERS_BYTES + REVOCATIONS_BYTES + LIBRARIES_BYTES + RULES_BYTES + PARAMETERS_BYTES <= SETTINGS_MAX_BYTES
+    USERS_BYTES + REVOCATIONS_BYTES + LOCK_OUTS_BYTES + LIBRARIES_BYTES + RULES_BYTES + PARAMETERS_BYTES
+        <= SETTINGS_MAX_BYTES
 );
+
+/// The effect of a change. Each step has room that those before it cannot fill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    /// It may allow more than before.
+    Grant,
+    /// It takes permissions from a user, or replaces a password.
+    Revocation,
+    /// It disables or deletes a user.
+    LockOut,
+}
+
+/// A change that a command has derived.
+pub struct Plan {
+    pub entries: Entries,
+    pub urgency: Urgency,
+}
+
+fn budget_bytes(kind: &str, urgency: Urgency) -> usize {
+    match (kind, urgency) {
+        (USERS, Urgency::Grant) => USERS_BYTES,
+        (USERS, Urgency::Revocation) => USERS_BYTES + REVOCATIONS_BYTES,
+        (USERS, Urgency::LockOut) => USERS_BYTES + REVOCATIONS_BYTES + LOCK_OUTS_BYTES,
+        (LIBRARIES, _) => LIBRARIES_BYTES,
+        (RULES, _) => RULES_BYTES,
+        _ => PARAMETERS_BYTES,
+    }
+}
 
 /// New values by name; `None` removes one.
 pub type Entries = Vec<(String, Option<Arc<[u8]>>)>;
@@ -51,31 +81,24 @@ pub fn change(
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
 ) -> Result<Option<usize>, Error> {
-    let budget_bytes = match kind {
-        USERS => USERS_BYTES,
-        LIBRARIES => LIBRARIES_BYTES,
-        RULES => RULES_BYTES,
-        _ => PARAMETERS_BYTES,
-    };
-    change_within(cx, kind, budget_bytes, plan)
+    carry_out(cx, kind, |cx| Ok(Plan { entries: plan(cx)?, urgency: Urgency::Grant }))
 }
 
-/// As [`change`], for a change of users that grants no permission. It fits also if the users have filled their budget.
+/// As [`change`], for users. An urgent change fits also if they have filled their budget.
 ///
 /// # Errors
 /// As [`change`].
-pub fn revoke(
+pub fn change_users(
     cx: &mut Cx<'_>,
-    plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
+    plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
 ) -> Result<Option<usize>, Error> {
-    change_within(cx, USERS, USERS_BYTES + REVOCATIONS_BYTES, plan)
+    carry_out(cx, USERS, plan)
 }
 
-fn change_within(
+fn carry_out(
     cx: &mut Cx<'_>,
     kind: &str,
-    budget_bytes: usize,
-    plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
+    plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
 ) -> Result<Option<usize>, Error> {
     if cx.data.keeps_locks {
         return Err(Error::err(format_args!("{kind} of a cluster cannot change inside a transaction")));
@@ -90,7 +113,7 @@ fn change_within(
         }
     } else if cx.session.pending_remote_view() == 0 {
         // The requests that a gateway has forwarded before this one have run with the old settings by now.
-        cx.session.login.proposal = Some(Box::new(propose(cx, kind, budget_bytes, plan)?));
+        cx.session.login.proposal = Some(Box::new(propose(cx, kind, plan)?));
     }
     cx.must_retry = true;
     Ok(None)
@@ -99,8 +122,7 @@ fn change_within(
 fn propose(
     cx: &mut Cx<'_>,
     kind: &str,
-    budget_bytes: usize,
-    plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
+    plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
 ) -> Result<Proposal, Error> {
     // Settings are installed before their table, so the plan sees those of this table or of a later one.
     let view = cx.hub.cluster.router.view();
@@ -108,7 +130,8 @@ fn propose(
         return Err(Error::Fixed("CLUSTERDOWN This node has not joined a cluster yet"));
     }
     let present = view.table.settings_of(kind);
-    let mut entries = plan(cx)?;
+    let Plan { mut entries, urgency } = plan(cx)?;
+    let budget_bytes = budget_bytes(kind, urgency);
     let planned = entries.len();
     // Without entries, the leader still checks that the plan has seen the latest settings.
     entries.retain(|(name, value)| present.entries.get(name) != value.as_ref());

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::command::acl::{rules, sources};
-use crate::command::agreed::{self, Entries, USERS};
+use crate::command::acl::{revocation, rules, sources};
+use crate::command::agreed::{self, Entries, Plan, Urgency};
 use crate::command::core::context::Cx;
 use crate::command::core::session::Closing;
 use crate::hub::events::action::{Action, Cause};
@@ -24,9 +24,7 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map_err(Error::err)?;
         Ok(vec![(name.to_owned(), Some(user))])
     };
-    let exists = cx.hub.security.users.get(name).is_some();
-    let is_revocation = exists && args.from_index(3).iter().all(rules::is_revocation);
-    if change(cx, is_revocation, plan)?.is_some() {
+    if change(cx, plan)?.is_some() {
         cx.hub.record_action(&cx.session.client, Action::new(Cause::AclSetUser, 1), || [name]);
         cx.reply.ok();
     }
@@ -48,7 +46,7 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map(|name| ((*name).to_owned(), None))
             .collect())
     };
-    let Some(count) = change(cx, true, plan)? else { return Ok(()) };
+    let Some(count) = change(cx, plan)? else { return Ok(()) };
     if count > 0 {
         cx.hub.record_action(&cx.session.client, Action::new(Cause::AclDelUser, count), || names);
     }
@@ -60,12 +58,11 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 /// retry. A revocation fits also if the users of a cluster have filled their budget.
 fn change(
     cx: &mut Cx<'_>,
-    is_revocation: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<Option<usize>, Error> {
     let hub = cx.hub;
     let count = if hub.cluster.is_enabled() {
-        propose(cx, is_revocation, plan)?
+        propose(cx, plan)?
     } else {
         Some(sources::change(hub, cx.session.client.id, |users| {
             let changes = plan(users)?;
@@ -94,20 +91,21 @@ fn notice_change(cx: &mut Cx<'_>) {
 
 fn propose(
     cx: &mut Cx<'_>,
-    is_revocation: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<Option<usize>, Error> {
-    let entries = |cx: &mut Cx<'_>| -> Result<Entries, Error> {
+    agreed::change_users(cx, |cx| {
         let users = cx.hub.security.users.read(UserSources::clone);
-        let text = |(name, user): (String, Option<User>)| {
+        let mut entries = Entries::new();
+        let mut urgency = Urgency::LockOut;
+        for (name, user) in plan(&users)? {
+            urgency = urgency.min(revocation::urgency(users.get(&name).as_deref(), user.as_ref()));
             // After ACL SAVE, the next start would find the user in the file.
             let is_local = users.local.contains_key(&name) || users.configured.contains_key(&name);
-            let hidden = is_local.then(String::new);
-            (name, user.map(|user| user.to_string()).or(hidden).map(|text| text.into_bytes().into()))
-        };
-        Ok(plan(&users)?.into_iter().map(text).collect())
-    };
-    if is_revocation { agreed::revoke(cx, entries) } else { agreed::change(cx, USERS, entries) }
+            let text = user.map(|user| user.to_string()).or(is_local.then(String::new));
+            entries.push((name, text.map(|text| text.into_bytes().into())));
+        }
+        Ok(Plan { entries, urgency })
+    })
 }
 
 fn aclfile(cx: &Cx<'_>) -> Result<String, Error> {

@@ -3,6 +3,7 @@
 //! - `specs`: the rows of ACL
 //! - `inspect`, `manage`: the subcommands that read users, and those that change them
 //! - `rules`: the language of ACL SETUSER
+//! - `revocation`: whether a change of a user takes permissions away
 //! - `lacking`: the commands that rules for Redis name, and that Larder does not have
 //! - `sources`: users from `aclfile`, from the slot table, and from the program before an upgrade
 //! - `protection`: refuses a start without the password that a setting asks for
@@ -15,6 +16,7 @@ mod lacking;
 pub mod login;
 mod manage;
 pub mod protection;
+mod revocation;
 pub mod rules;
 pub mod sources;
 pub mod specs;

@@ -85,15 +85,6 @@ fn new_user(name: String, initial: InitialChannels) -> User {
     User { name, root: new_selector(initial), ..User::default() }
 }
 
-/// Whether a rule grants no access to data or commands. A new password counts, because it ends `nopass` or precedes the
-/// removal of a leaked one.
-pub fn is_revocation(rule: &[u8]) -> bool {
-    const WORDS: [&str; 7] =
-        ["off", "reset", "resetpass", "resetkeys", "resetchannels", "nocommands", "clearselectors"];
-    matches!(rule, [b'-' | b'<' | b'!' | b'>' | b'#', ..])
-        || WORDS.iter().any(|word| rule.eq_ignore_ascii_case(word.as_bytes()))
-}
-
 fn new_selector(initial: InitialChannels) -> Selector {
     let channels = Vec::from_iter((initial == InitialChannels::All).then(|| "*".to_owned()));
     Selector { channels, ..Selector::default() }

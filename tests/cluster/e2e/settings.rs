@@ -156,15 +156,30 @@ fn permissions_can_be_revoked_when_all_settings_are_full() {
         vec!["FUNCTION".into(), "LOAD".into(), format!("{} --{text}", library(&format!("l{number}"), 1))]
     });
     fill(&|number, text| vec!["ACL".into(), "SETUSER".into(), format!("u{number}"), format!("~{text}")]);
+    // Neither new permissions nor ever more passwords use up the room for revocations.
     assert!(client.cmd(&["ACL", "SETUSER", "shop", &format!("&{}", "x".repeat(200))]).is_error());
+    client.check("ACL SETUSER shop >second", "OK");
+    assert!(client.line("ACL SETUSER shop >third").is_error());
     client.check_all(
         "PREFIX SET page: TTL 60 => OK
         CONFIG SET maxmemory-policy noeviction => OK
         ACL SETUSER shop -@scripting -@dangerous => OK
-        ACL SETUSER shop off => OK
-        ACL SETUSER default >new => OK
-        ACL DELUSER shop => 1",
+        ACL SETUSER shop resetkeys ~cart:* ~session:* => OK
+        ACL SETUSER shop resetkeys %R~cart:guest:* %R~cart:member:* => OK
+        ACL SETUSER shop -@all +get +set +del +mget +expire +exists +incr => OK
+        ACL SETUSER default >new => OK",
     );
+    assert!(client.line("ACL SETUSER shop ~session:*").is_error());
+    // Patterns that another one contains allow nothing new, so they fill the room for revocations.
+    for bytes in (0..16).rev().map(|power| 1 << power) {
+        while !client
+            .line(&format!("ACL SETUSER shop %R~cart:guest:{number}{}", "x".repeat(bytes)))
+            .is_error()
+        {
+            number += 1;
+        }
+    }
+    client.check_all("ACL SETUSER shop off => OK\nACL DELUSER shop => 1");
 }
 
 #[test]
