@@ -18,6 +18,13 @@ pub struct DatabaseLoad {
 }
 
 impl DatabaseLoad {
+    /// The load that has lowered `weight` to the `listed` one of the slot table, or none. A node that restarts goes on from
+    /// there, because another weight would move slots between nodes that may be full.
+    pub fn resumed(weight: u64, listed: u64) -> Self {
+        let mut loads = (0..STEPS).map(|steps| Self { steps, lower_since_ms: None });
+        loads.find(|load| load.remaining_weight(weight) == listed).unwrap_or_default()
+    }
+
     /// Records the size of the databases, and the memory limit of the node. Without a limit (0) there is no load.
     pub fn update(&mut self, bytes: u64, limit_bytes: u64, now_ms: u64) {
         let Some(half_steps) = bytes.saturating_mul(2 * STEPS).checked_div(limit_bytes) else {

@@ -18,7 +18,7 @@ const CHECK_MS: u64 = 1_000;
 /// Keeps this process and its current properties in the slot table.
 pub async fn register(node: Arc<Node>) {
     let local = node.local();
-    let mut load = DatabaseLoad::default();
+    let mut load = None;
     loop {
         tick::wait_for(CHECK_MS, local.registration_requested()).await;
         let table = node.ownership().table();
@@ -27,10 +27,12 @@ pub async fn register(node: Arc<Node>) {
         }
         let listed = node.listed();
         let own = local.properties();
+        let earlier_weight = table.member(own.id).map_or(own.weight, |earlier| earlier.weight);
+        let load = load.get_or_insert_with(|| DatabaseLoad::resumed(own.weight, earlier_weight));
         let member = Member {
             state: listed.as_ref().map_or(own.state, |listed| listed.state),
             joined_at: listed.as_ref().map_or(0, |listed| listed.joined_at),
-            weight: weight_for_hash_slots(&node, &mut load, own.weight),
+            weight: weight_for_hash_slots(&node, load, own.weight),
             ..own
         };
         if listed.as_ref() == Some(&member) {

@@ -74,6 +74,8 @@ pub(super) struct OwnershipState {
     pub(super) unlogged: UnloggedSlots,
     /// The incarnation whose snapshot this process has restored, until a table lists this process.
     pub(super) predecessor: Option<u64>,
+    /// The most members that a table of this process has had. The table forgets a node without `dir` when it stops.
+    most_members: usize,
 }
 
 /// Slots that arrived with in-sync replicas, and whose log has not begun.
@@ -99,6 +101,7 @@ impl SlotOwnership {
             replicated: SlotSet::default(),
             unlogged: UnloggedSlots::default(),
             predecessor: None,
+            most_members: 0,
         };
         Self {
             hub,
@@ -160,7 +163,10 @@ impl SlotOwnership {
         if table.replicas > 0 {
             self.hub.keyspace.set_rebalanced(true);
         }
-        self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
+        let now_ms = self.hub.clock.wall_ms();
+        self.hub.keyspace.note_table_change(now_ms);
+        state.most_members = state.most_members.max(table.members.len());
+        self.hub.keyspace.set_node_missing(table.present().count() < state.most_members, now_ms);
         self.drop_flushed_copies(&mut state);
         let lost = self.revoke(&mut state, &table);
         self.stop_serving(&lost);

@@ -116,6 +116,8 @@ pub struct Keyspace {
     peak: AtomicU64,
     pub(super) policy: Mutex<Policy>,
     evicts: AtomicBool,
+    /// Whether the policy also evicts keys without a TTL.
+    evicts_any_key: AtomicBool,
     pub(super) rounds: Rounds,
     pub(super) roles: Roles,
     pub(super) pinned: PinnedTotal,
@@ -180,6 +182,7 @@ impl Keyspace {
             peak: AtomicU64::new(0),
             policy: Mutex::new(policy),
             evicts: AtomicBool::new(policy != Policy::NoEviction),
+            evicts_any_key: AtomicBool::new(policy.is_allkeys()),
             roles: Roles::default(),
             pinned: PinnedTotal::default(),
             curve: Curve::default(),
@@ -340,6 +343,7 @@ impl Keyspace {
             self.effective_limit.store(self.limit_bytes(), Ordering::Relaxed);
         }
         self.evicts.store(policy != Policy::NoEviction, Ordering::Relaxed);
+        self.evicts_any_key.store(policy.is_allkeys(), Ordering::Relaxed);
         for number in 0..self.shards.len() {
             let mut shard = self.lock(number);
             shard.policy = policy;
@@ -352,6 +356,11 @@ impl Keyspace {
     /// Whether the policy evicts keys.
     pub(super) fn evicts(&self) -> bool {
         self.evicts.load(Ordering::Relaxed)
+    }
+
+    /// Whether the policy also evicts keys without a TTL.
+    pub(super) fn evicts_any_key(&self) -> bool {
+        self.evicts_any_key.load(Ordering::Relaxed)
     }
 
     /// Turns active expiry on or off.
@@ -440,7 +449,7 @@ impl Keyspace {
             self.shrink_database(shard, slices_for(wanted_bytes))?;
         }
         self.evict_to(self.tolerated_bytes(), shard, wanted_bytes, |victim| Some(self.lock(victim)))
-            .or_else(|_| self.overdraw_while_displaced(wanted_bytes))
+            .or_else(|_| self.overdraw_for_client(wanted_bytes))
     }
 
     /// As [`Keyspace::evict_for`], for a change that another node sends. It may exceed the limit a little if this

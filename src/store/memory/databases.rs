@@ -11,7 +11,8 @@
 //!
 //! A database that grows fast can displace all keys that a node may evict, before the primaries of its copies have made
 //! room. The node then *overdraws* its limit for a while, and does not refuse writes. It overdraws most for the copy of a
-//! database, so the copies of hash slots fail first, and free their memory.
+//! database, so the copies of hash slots fail first, and free their memory. If any key may be evicted, its own clients overdraw
+//! further still. That takes no more memory, because each of their writes evicts the key of the one before.
 
 use std::sync::atomic::Ordering;
 
@@ -26,6 +27,8 @@ const FREE_SHARE: u64 = 8;
 const OVERDRAFT_SHARE: u64 = 8;
 /// The overdraft for the copy of a database.
 const COPY_OVERDRAFT_SHARE: u64 = 4;
+/// The overdraft for a client, under a policy for all keys.
+const CLIENT_OVERDRAFT_SHARE: u64 = 3;
 
 impl Keyspace {
     /// Whether a write to a database must evict first ([`Keyspace::evict_for`]).
@@ -68,12 +71,21 @@ impl Keyspace {
         databases_bytes.saturating_sub(allowed_bytes).min(own_excess_bytes)
     }
 
-    /// Admits a write for which nothing can be evicted, if databases and copies have displaced the node's own keys.
+    /// Admits a client's write for which nothing can be evicted, if copies have displaced the node's own keys.
     ///
     /// # Errors
     /// They have not, or the overdraft is used up.
     #[cold]
-    pub(in crate::store) fn overdraw_while_displaced(&self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+    pub(in crate::store) fn overdraw_for_client(&self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        // The comparison of the roles is a tenth of a second old. But a policy for all keys lacks victims for no other reason.
+        if self.roles.has_copies() && self.evicts_any_key() {
+            return self.overdraw(wanted_bytes, CLIENT_OVERDRAFT_SHARE);
+        }
+        self.overdraw_while_displaced(wanted_bytes)
+    }
+
+    /// Admits a change for which nothing can be evicted, if databases and copies have displaced the node's own keys.
+    fn overdraw_while_displaced(&self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let has_mostly_copies = self.roles.has_copies()
             && self.roles.spares_own.load(Ordering::Relaxed)
             && !self.roles.has_own_keys.load(Ordering::Relaxed);
@@ -83,7 +95,7 @@ impl Keyspace {
         self.overdraw(wanted_bytes, OVERDRAFT_SHARE)
     }
 
-    /// As [`Self::overdraw_while_displaced`], for a change that another node sends to a shard.
+    /// As [`Self::overdraw_for_client`], for a change that another node sends to a shard.
     #[cold]
     pub(in crate::store) fn overdraw_for_import(
         &self,

@@ -34,6 +34,8 @@ pub(in crate::store) struct Roles {
     /// Unix time of the first refused copy, and of the last one.
     pub(super) crowded_since_ms: AtomicU64,
     pub(super) refused_ms: AtomicU64,
+    /// The cluster has fewer nodes than it had.
+    pub(super) is_node_missing: AtomicBool,
 }
 
 impl Roles {

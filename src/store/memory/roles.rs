@@ -16,7 +16,7 @@
 //!
 //! A new copy displaces no key at first, because a missing node may return and take its slots. But the nodes of a
 //! cache are usually full, and slots must not stay without replicas for good. So a node that has refused copies
-//! for some minutes evicts its own keys for them.
+//! for some minutes evicts its own keys for them. With all nodes present, it waits only while they drop surplus copies.
 //!
 //! After a change of the slot table, writes may use the excess, too, until the first eviction. So a full cluster keeps all
 //! keys while its nodes are replaced, unless the data grows. Without that, a rolling restart costs one key in a hundred.
@@ -33,8 +33,9 @@ use crate::store::transfer::dirty_keys::MIGRATION_DB;
 const TOLERATED_SHARE: i64 = 64;
 /// A node has few keys of its own if its copies have this many times more.
 const OWN_SHARE_MIN: u64 = 8;
-/// Time for which copies are refused before they displace keys.
+/// Time for which copies are refused before they displace keys: while a node is missing, and otherwise.
 const CROWDED_MAX_MS: u64 = 5 * 60 * 1000;
+const CROWDED_COMPLETE_MAX_MS: u64 = 30 * 1000;
 /// Time without a refused copy after which this time starts again.
 const CROWDED_PAUSE_MS: u64 = 60 * 1000;
 
@@ -109,6 +110,13 @@ impl Keyspace {
         self.roles.table_changed_ms.store(now_ms, Ordering::Relaxed);
     }
 
+    /// Notes whether a node is missing that may return. A change restarts the time for which copies are refused.
+    pub fn set_node_missing(&self, is_missing: bool, now_ms: u64) {
+        if self.roles.is_node_missing.swap(is_missing, Ordering::Relaxed) != is_missing {
+            self.roles.crowded_since_ms.store(now_ms, Ordering::Relaxed);
+        }
+    }
+
     /// Begins or ends the time after a change of the slot table in which writes may use the excess.
     pub fn set_rebalanced(&self, is_rebalanced: bool) {
         self.roles.is_rebalanced.store(is_rebalanced, Ordering::Relaxed);
@@ -150,7 +158,9 @@ impl Keyspace {
             self.roles.crowded_since_ms.store(now_ms, Ordering::Relaxed);
         }
         let crowded_ms = now_ms.saturating_sub(self.roles.crowded_since_ms.load(Ordering::Relaxed));
-        crowded_ms >= CROWDED_MAX_MS && self.evicts()
+        let is_node_missing = self.roles.is_node_missing.load(Ordering::Relaxed);
+        let max_ms = if is_node_missing { CROWDED_MAX_MS } else { CROWDED_COMPLETE_MAX_MS };
+        crowded_ms >= max_ms && self.evicts()
     }
 
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
@@ -358,9 +368,12 @@ mod tests {
         assert!(admits(0));
         fill(&keyspace, 0..1_000_000, |_, is_own| is_own, || keyspace.counted_bytes() > FULL_BYTES);
         keyspace.balance_roles();
+        keyspace.set_node_missing(true, NOW_MS);
         assert!(!(0..300).any(admits) && admits(300));
         // After a pause, the time starts again.
         assert!(!(400..700).any(admits) && admits(700));
+        keyspace.set_node_missing(false, NOW_MS + 700 * 1000);
+        assert!(!(700..730).any(admits) && admits(730), "no node can return");
     }
 
     /// A restarted node is in this state after it has purged some outdated copies from its snapshot.

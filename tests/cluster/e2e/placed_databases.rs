@@ -53,7 +53,8 @@ fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
 
 #[test]
 fn a_node_with_a_large_database_gets_fewer_hash_slots() {
-    let cluster = Cluster::start(2, &[PORTS, &["--maxmemory", "64mb", "--cluster-replicas", "0"]].concat());
+    let flags = ["--maxmemory", "64mb", "--cluster-replicas", "0", "--dir", "{dir}"];
+    let mut cluster = Cluster::start(2, &[PORTS, &flags].concat());
     cluster.wait_ok();
     let mut client = Client::connect(gateway(&cluster, 0)).expect("a gateway");
     client.check("SELECT 1", "OK");
@@ -61,15 +62,25 @@ fn a_node_with_a_large_database_gets_fewer_hash_slots() {
     for number in 0..10 {
         client.check(&format!("SETRANGE {number} 999999 x"), "1000000");
     }
-    cluster.wait("the weights are 7 to 8", || {
+    let shares = |cluster: &Cluster| {
         let mut slots = [0, 1].map(|number| cluster.info(number, "cluster_slots_owned"));
         slots.sort();
-        slots == ["7646", "8738"]
-    });
-    client.check("DBSIZE", "10");
+        slots
+    };
+    cluster.wait("the weights are 7 to 8", || shares(&cluster) == ["7646", "8738"]);
+    // The load falls slowly. A restart must not forget it, because full nodes would have no room for the slots that move.
+    client.check("DEL 0 1 2 3 4", "5");
+    cluster.stop_together(&[0, 1]);
+    for number in [0, 1] {
+        cluster.run(number, 2);
+    }
+    cluster.wait_ok();
+    assert_eq!(shares(&cluster), ["7646", "8738"]);
+    let mut client = Client::connect(gateway(&cluster, 0)).expect("a gateway");
+    client.check_all("SELECT 1 => OK\nDBSIZE => 5");
 }
 
-/// Copies of hash slots would wait for five minutes.
+/// Copies of hash slots would have to wait.
 #[test]
 fn a_database_moves_to_a_full_node_at_once() {
     let cluster = Cluster::start(2, &[PORTS, &["--maxmemory", "16mb", "--cluster-replicas", "0"]].concat());

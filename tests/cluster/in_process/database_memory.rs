@@ -228,8 +228,23 @@ fn a_node_without_keys_of_its_own_overdraws_most_for_the_copy_of_a_database() {
     };
     assert_eq!(admitted_at(108), [true, true, true]);
     assert!(keyspace.pressure_bytes() > 0, "the primaries must make room");
-    assert_eq!(admitted_at(120), [false, false, true]);
+    assert_eq!(admitted_at(120), [true, false, true]);
     assert_eq!(admitted_at(135), [false, false, false]);
+}
+
+#[test]
+fn a_cache_takes_writes_while_copies_have_displaced_all_its_keys() {
+    let mut node = node("allkeys-lru");
+    let keyspace = Arc::clone(&node.hub.keyspace);
+    write(&mut node, 1, "job", KEYS / 2);
+    write(&mut node, 0, "page", KEYS / 4);
+    keyspace.follow_slot(Slot::of_database(1).expect("a database"), true);
+    // The roles were last compared while the node had keys of its own. The copy has grown since.
+    keyspace.balance_roles();
+    let copy_bytes = percent_of_limit(&node, 1) * LIMIT_BYTES / 100;
+    keyspace.set_limit_bytes(copy_bytes * 100 / 110);
+    assert_eq!(write(&mut node, 0, "new", KEYS), 0);
+    assert!(keyspace.counted_bytes() < copy_bytes * 120 / 100, "the writes replace each other");
 }
 
 #[test]
