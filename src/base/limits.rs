@@ -337,3 +337,15 @@ pub const GATEWAY_IDLE_MS: u64 = 60_000;
 pub const GATEWAY_TICK_MS: u64 = 250;
 /// Size of a read from an upstream link.
 pub const GATEWAY_READ_BYTES: usize = 64 * 1024;
+
+/// The least default for client buffers and for a Lua heap. So much comes on top of `maxmemory` and its ceiling.
+pub const BUFFER_MIN_BYTES: u64 = 16 << 20;
+const BUFFER_MAX_BYTES: u64 = 64 << 20;
+
+/// The default limit for client buffers and for a Lua heap: a quarter of `maxmemory`, within 16 to 64 MB.
+pub fn buffer_bytes(maxmemory_bytes: u64) -> u64 {
+    if maxmemory_bytes == 0 {
+        return BUFFER_MAX_BYTES;
+    }
+    (maxmemory_bytes / 4).clamp(BUFFER_MIN_BYTES, BUFFER_MAX_BYTES)
+}

@@ -184,20 +184,21 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     run_commands(cx, transaction)
 }
 
-/// The size of the requests that may add memory.
+/// The memory that the writes of a transaction take, as far as their requests show it.
 fn written_bytes(transaction: &Transaction) -> usize {
-    let writes = transaction.queue.iter().filter(|(command, _)| command.spec.has(DENYOOM));
-    writes.map(|(_, args)| args.as_args().total_bytes()).sum()
+    let mut bytes = 0;
+    for (command, args) in &transaction.queue {
+        if command.spec.has(DENYOOM) {
+            bytes += args.as_args().total_bytes() + growth::element_bytes(command, args.as_args());
+        }
+    }
+    bytes
 }
 
-/// Whether the writes of a transaction are large, or copy from other keys as COPY and the STORE commands do.
+/// Whether the writes of a transaction are large, or may be.
 fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
-    let keyspace = &cx.hub.keyspace;
-    let copies = |command: &Command| {
-        command.spec.has(DENYOOM) && command.spec.key_specs.iter().any(|keys| keys.has(RO))
-    };
-    !keyspace.is_slight(written_bytes(transaction))
-        || keyspace.limit_bytes() != 0 && transaction.queue.iter().any(|(command, _)| copies(command))
+    let is_unbounded = transaction.queue.iter().any(|(command, _)| command.spec.may_outgrow_request());
+    !cx.hub.keyspace.is_slight(if is_unbounded { usize::MAX } else { written_bytes(transaction) })
 }
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.

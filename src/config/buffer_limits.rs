@@ -1,15 +1,9 @@
 //! Limits for memory outside of the store, whose defaults follow `maxmemory`.
 
+use crate::base::limits::buffer_bytes;
 use crate::config::error::InvalidValue;
 use crate::config::param::ValueKind;
 use crate::config::types::{Value, parse_memory};
-
-/// The default limit for client buffers and for a Lua heap: a quarter of `maxmemory`, within 16 to 64 MB.
-fn buffer_bytes(maxmemory_bytes: u64) -> u64 {
-    const MIN_BYTES: u64 = 16 << 20;
-    const MAX_BYTES: u64 = 64 << 20;
-    if maxmemory_bytes == 0 { MAX_BYTES } else { (maxmemory_bytes / 4).clamp(MIN_BYTES, MAX_BYTES) }
-}
 
 /// The value of `maxmemory-clients`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

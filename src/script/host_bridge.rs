@@ -22,7 +22,8 @@ use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
 use crate::script::lib::drand48::Drand48;
 use crate::script::pace;
 
-/// Largest capacity of a buffer that is kept for the next run, in bytes.
+/// Largest capacity of a buffer that is kept for the next command. Larger requests and replies share the memory limit with
+/// the heap.
 const KEPT_BUFFER_MAX_BYTES: usize = 64 << 10;
 
 /// Growth of the heap that starts a new garbage collection, in per cent: Lua's default, and the value for a
@@ -78,18 +79,30 @@ impl HostRequest {
         self.ranges.clear();
     }
 
+    /// The length of all arguments together.
+    pub fn total_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Adds an argument whose bytes `write` appends.
     ///
     /// # Errors
-    /// The request is longer than `max_bytes`, or than 4 GiB.
-    pub fn push(&mut self, max_bytes: usize, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Error> {
+    /// The request is longer than 4 GiB.
+    pub fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Error> {
         let start = self.bytes.len();
         write(&mut self.bytes);
-        if self.bytes.len() > max_bytes.min(u32::MAX as usize) {
+        if self.bytes.len() > u32::MAX as usize {
             return Err(failure::out_of_memory());
         }
         self.ranges.push(Range32 { start: start as u32, len: (self.bytes.len() - start) as u32 });
         Ok(())
+    }
+
+    /// Frees the buffers if they are large.
+    fn release(&mut self) {
+        if self.bytes.capacity().max(self.ranges.capacity() * size_of::<Range32>()) > KEPT_BUFFER_MAX_BYTES {
+            *self = Self::default();
+        }
     }
 
     fn args(&self) -> Args<'_> {
@@ -150,17 +163,31 @@ impl HostBridge {
     /// Ends a run and frees large buffers. Returns the reason if the script was stopped.
     pub fn close(&self) -> Option<ScriptAbort> {
         self.is_open.set(false);
-        let mut request = self.request.borrow_mut();
-        if request.bytes.capacity() > KEPT_BUFFER_MAX_BYTES
-            || request.ranges.capacity() * 8 > KEPT_BUFFER_MAX_BYTES
-        {
-            *request = HostRequest::default();
-        }
+        self.release_buffers();
+        self.abort.take()
+    }
+
+    /// Frees the request and the reply if they are large, so that the heap can use their part of the memory limit.
+    #[inline]
+    pub fn release_buffers(&self) {
+        self.request.borrow_mut().release();
         let mut reply = self.reply.borrow_mut();
         if reply.capacity() > KEPT_BUFFER_MAX_BYTES {
             *reply = Vec::new();
         }
-        self.abort.take()
+    }
+
+    /// Checks that a request of `bytes` fits beside the heap.
+    ///
+    /// # Errors
+    /// It does not, even after a garbage collection.
+    #[inline]
+    pub fn check_request_size(&self, lua: &Lua, bytes: usize) -> Result<(), Error> {
+        if bytes <= KEPT_BUFFER_MAX_BYTES || bytes <= self.room_bytes(lua) {
+            return Ok(());
+        }
+        self.collector.run(lua, Lua::gc_collect)?;
+        if bytes <= self.room_bytes(lua) { Ok(()) } else { Err(failure::out_of_memory()) }
     }
 
     /// Whether a script is running.
@@ -193,11 +220,15 @@ impl HostBridge {
     ///
     /// # Errors
     /// No script is running, or the script must end.
-    pub fn call(&self) -> Result<(), Error> {
+    pub fn call(&self, lua: &Lua) -> Result<(), Error> {
         self.with_host(|host| {
+            let mut request = self.request.borrow_mut();
             let mut reply = self.reply.borrow_mut();
             reply.clear();
-            host.call(self.request.borrow().args(), &mut reply)
+            let room_bytes = self.room_bytes(lua).saturating_sub(request.total_bytes());
+            let outcome = host.call(request.args(), &mut reply, room_bytes.max(KEPT_BUFFER_MAX_BYTES));
+            request.release();
+            outcome
         })
     }
 
@@ -275,10 +306,12 @@ impl HostBridge {
         let limit_bytes = self.limit_bytes.get();
         // The string table may double its size, but is smaller than the strings.
         let needed_bytes = bytes.saturating_add(1).saturating_mul(HEAP_BYTES_PER_REPLY_BYTE);
-        if lua.used_memory().saturating_mul(2).saturating_add(needed_bytes) > limit_bytes {
+        let may_exceed = lua.used_memory().saturating_mul(2).saturating_add(needed_bytes) > limit_bytes;
+        if may_exceed && bytes <= KEPT_BUFFER_MAX_BYTES {
             return make();
         }
-        lua.set_memory_limit(0)?;
+        // A long reply takes its part of the limit until its values exist. A limit of 0 means none.
+        lua.set_memory_limit(if may_exceed { limit_bytes.saturating_sub(bytes).max(1) } else { 0 })?;
         let made = make();
         lua.set_memory_limit(limit_bytes)?;
         made

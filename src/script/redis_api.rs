@@ -76,9 +76,11 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     })?;
     api.raw_set("pcall", pcall)?;
     let own = Rc::clone(bridge);
-    let may_call = callback::create_for_command(lua, move |_, values| {
-        call_arguments::stage(&own, &values)?;
-        match own.may_call()? {
+    let may_call = callback::create_for_command(lua, move |lua, values| {
+        call_arguments::stage(lua, &own, &values)?;
+        let answer = own.may_call();
+        own.release_buffers();
+        match answer? {
             Some(allowed) => Ok(allowed),
             None => Err(RaisedError::err("Invalid command passed to redis.acl_check_cmd()")),
         }
@@ -93,10 +95,13 @@ fn command(
     common: &CommonStrings,
     values: &MultiValue,
 ) -> Result<LuaReply, Error> {
-    call_arguments::stage(bridge, values)?;
-    bridge.call()?;
-    let reply = bridge.reply.borrow();
-    bridge.with_room(lua, reply.len(), || resp_to_lua::read_reply(lua, &reply, common))
+    let converted = call_arguments::stage(lua, bridge, values).and_then(|()| {
+        bridge.call(lua)?;
+        let reply = bridge.reply.borrow();
+        bridge.with_room(lua, reply.len(), || resp_to_lua::read_reply(lua, &reply, common))
+    });
+    bridge.release_buffers();
+    converted
 }
 
 /// Adds `setresp`, `set_repl` and `log`.

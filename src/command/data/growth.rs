@@ -20,6 +20,8 @@ use crate::store::value::Value;
 pub const EVICTION_MIN_BYTES: usize = 4096;
 /// Estimate for a write beside its arguments.
 const COMMAND_BYTES: usize = 256;
+/// Estimate for each argument of a write to a hash, set or sorted set. Their tables take more for a short element than its request does.
+const ELEMENT_BYTES: usize = 32;
 /// A transaction or script measures its growth once the estimate exceeds this. Short ones never pay for that.
 const MEASURED_MIN_BYTES: usize = 64 * 1024;
 
@@ -30,7 +32,14 @@ fn earlier_bytes(cx: &Cx<'_>) -> Option<usize> {
 
 /// The most memory that the result of the running command may take.
 pub fn room_bytes(cx: &Cx<'_>) -> usize {
-    cx.hub.keyspace.room_bytes(earlier_bytes(cx).unwrap_or(0))
+    cx.hub.keyspace.room_bytes(earlier_bytes(cx).unwrap_or(0), cx.session.in_script)
+}
+
+/// The memory that the elements of a write take beside their own bytes.
+#[inline]
+pub fn element_bytes(command: &Command, args: Args<'_>) -> usize {
+    use CommandGroup::{Geo, Hash, Set, SortedSet};
+    if matches!(command.spec.group, Hash | Set | SortedSet | Geo) { args.len() * ELEMENT_BYTES } else { 0 }
 }
 
 /// Checks that a key of the database `db` may grow by `bytes`.
@@ -132,7 +141,7 @@ pub fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Resul
     if !may_grow || cx.session.is_internal() {
         return Ok(());
     }
-    let bytes = COMMAND_BYTES + args.total_bytes();
+    let bytes = COMMAND_BYTES + args.total_bytes() + element_bytes(command, args);
     if spec.has(DENYOOM) && !cx.hub.keyspace.has_pinned_room(bytes, earlier_bytes(cx)) {
         rule_effects::reject_pinned_keys(cx.hub, cx.session, cx.session.db, command, args)?;
     }

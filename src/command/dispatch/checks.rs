@@ -11,7 +11,7 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
-use crate::command::data::growth::EVICTION_MIN_BYTES;
+use crate::command::data::growth::{self, EVICTION_MIN_BYTES};
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::command::dispatch::{joining, missing_database, restrictions};
 use crate::hub::Hub;
@@ -72,14 +72,33 @@ fn check_memory(
     if worker.hub.keyspace.exceeds_pinned_share(bytes) {
         rule_effects::reject_pinned_keys(&worker.hub, session, session.db, command, args)?;
     }
-    let wanted_bytes = if bytes < EVICTION_MIN_BYTES { 0 } else { bytes };
-    if wanted_bytes == 0 && !worker.hub.keyspace.is_full_for(session.db) {
-        return Ok(());
+    if bytes >= EVICTION_MIN_BYTES {
+        return make_room_for_large(worker, session, command, args);
     }
+    if worker.hub.keyspace.is_full_for(session.db) {
+        evict(worker, session.db, command, args, 0)
+    } else {
+        Ok(())
+    }
+}
+
+/// Evicts keys for a large request, or rejects it if its elements would take the memory beyond the ceiling.
+#[inline(never)]
+fn make_room_for_large(
+    worker: &mut WorkerLocal,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    // A refusal would lose a write of the primary.
+    let element_bytes = if session.is_internal() { 0 } else { growth::element_bytes(command, args) };
+    let wanted_bytes = args.span_bytes() + element_bytes;
     evict(worker, session.db, command, args, wanted_bytes)?;
-    if wanted_bytes != 0 {
-        worker.hub.process.memory_headroom.before_large_write(&worker.hub.keyspace, wanted_bytes);
+    let keyspace = &worker.hub.keyspace;
+    if element_bytes > keyspace.room_bytes(0, false) {
+        return Err(Error::OutOfMemory);
     }
+    worker.hub.process.memory_headroom.before_large_write(keyspace, wanted_bytes);
     Ok(())
 }
 

@@ -87,7 +87,6 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         mut reply: Box<Reply>,
     ) -> Self {
         reply.set_proto(Proto::Resp2);
-        reply.set_limit(cx.worker.config().lua_limit_bytes() as usize);
         cx.session.in_script = true;
         // The slot of the declared keys, whose shards are locked already.
         let entered_slots = cx.slot.into_iter().collect();
@@ -335,7 +334,8 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 }
 
 impl Host for ScriptHost<'_, '_, '_> {
-    fn call(&mut self, args: Args<'_>, into: &mut Vec<u8>) -> Result<(), ScriptAbort> {
+    fn call(&mut self, args: Args<'_>, into: &mut Vec<u8>, max_bytes: usize) -> Result<(), ScriptAbort> {
+        self.reply.set_limit(max_bytes);
         if let Err(stop) = self.run(args) {
             return Err(self.abort(stop));
         }

@@ -1,6 +1,6 @@
 //! Copies the arguments of `redis.call` into the request for the host.
 
-use mlua::{Error, MultiValue, Value};
+use mlua::{Error, Lua, MultiValue, Value};
 
 use crate::script::c_api;
 use crate::script::convert::number_format::format_argument;
@@ -14,32 +14,35 @@ const BAD_ARGUMENT: &str = "Lua redis lib command arguments must be strings or i
 /// [request](HostBridge::request) of the bridge.
 ///
 /// # Errors
-/// There is no argument, one is neither a string nor a number, or all together exceed the memory limit.
-pub fn stage(bridge: &HostBridge, values: &MultiValue) -> Result<(), Error> {
+/// There is no argument, one is neither a string nor a number, or they do not fit beside the heap.
+pub fn stage(lua: &Lua, bridge: &HostBridge, values: &MultiValue) -> Result<(), Error> {
     if values.is_empty() {
         return Err(RaisedError::err(NO_ARGUMENT));
     }
     let mut request = bridge.request.borrow_mut();
     request.clear();
-    // Each argument may be the same long string.
-    let max_bytes = bridge.limit_bytes.get();
     if let Some((list, count)) = c_api::listed_arguments(values) {
         for position in 1..=count {
-            push(&mut request, max_bytes, &list.raw_get(position)?)?;
+            push(lua, bridge, &mut request, &list.raw_get(position)?)?;
         }
     } else {
         for value in values {
-            push(&mut request, max_bytes, value)?;
+            push(lua, bridge, &mut request, value)?;
         }
     }
     Ok(())
 }
 
-fn push(request: &mut HostRequest, max_bytes: usize, value: &Value) -> Result<(), Error> {
+fn push(lua: &Lua, bridge: &HostBridge, request: &mut HostRequest, value: &Value) -> Result<(), Error> {
     match value {
-        Value::String(text) => request.push(max_bytes, |bytes| bytes.extend_from_slice(&text.as_bytes())),
-        Value::Integer(number) => request.push(max_bytes, |bytes| format_argument(*number as f64, bytes)),
-        Value::Number(number) => request.push(max_bytes, |bytes| format_argument(*number, bytes)),
+        Value::String(text) => {
+            let text = text.as_bytes();
+            // Each argument may be the same long string.
+            bridge.check_request_size(lua, request.total_bytes() + text.len())?;
+            request.push(|bytes| bytes.extend_from_slice(&text))
+        }
+        Value::Integer(number) => request.push(|bytes| format_argument(*number as f64, bytes)),
+        Value::Number(number) => request.push(|bytes| format_argument(*number, bytes)),
         _ => Err(RaisedError::err(BAD_ARGUMENT)),
     }
 }

@@ -24,7 +24,7 @@ struct MockHost {
 }
 
 impl Host for MockHost {
-    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>, _: usize) -> Result<(), ScriptAbort> {
         self.calls.push(args.iter().map(<[u8]>::to_vec).collect());
         match &args[0] {
             b"echo" => {

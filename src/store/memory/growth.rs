@@ -7,6 +7,7 @@
 //! A transaction or script must not fail halfway because other clients have filled the memory. So it may always add a
 //! *slight* amount. Pinned keys then exceed their share by an eighth of `maxmemory` at most.
 
+use crate::base::limits::{BUFFER_MIN_BYTES, buffer_bytes};
 use crate::store::keyspace::Keyspace;
 
 /// The ceiling is above the limit by the limit divided by this,
@@ -22,11 +23,14 @@ const PINNED_SLACK_SHARE: u64 = 8;
 
 impl Keyspace {
     /// The bytes that a write may add now. Its transaction or script has added `earlier_bytes` before.
-    pub fn room_bytes(&self, earlier_bytes: usize) -> usize {
+    pub fn room_bytes(&self, earlier_bytes: usize, is_script: bool) -> usize {
         if self.limit_bytes() == 0 {
             return usize::MAX;
         }
-        let free_bytes = self.ceiling_bytes().saturating_sub(self.counted_bytes()).min(self.limit_bytes());
+        // The heap of a script may grow after its writes, so the ceiling keeps a place for it.
+        let heap_bytes = if is_script { buffer_bytes(self.limit_bytes()) - BUFFER_MIN_BYTES } else { 0 };
+        let taken_bytes = self.counted_bytes() + heap_bytes;
+        let free_bytes = self.ceiling_bytes().saturating_sub(taken_bytes).min(self.limit_bytes());
         free_bytes.max(self.slight_bytes().saturating_sub(earlier_bytes as u64)) as usize
     }
 

@@ -41,7 +41,7 @@ impl StoppingHost {
 }
 
 impl Host for StoppingHost {
-    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>, _: usize) -> Result<(), ScriptAbort> {
         assert!(!self.has_stopped, "a command after the stop");
         reply.extend_from_slice(b"-ERR failed\r\n");
         if &args[0] == b"stop" { self.stop() } else { Ok(()) }

@@ -71,7 +71,7 @@ if #ARGV % 2 == 0 then call() else coroutine.wrap(call)() end";
 struct RecordingHost(Option<Vec<Vec<u8>>>);
 
 impl Host for RecordingHost {
-    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>, _: usize) -> Result<(), ScriptAbort> {
         self.0 = Some(args.iter().map(<[u8]>::to_vec).collect());
         reply.extend_from_slice(b"+OK\r\n");
         Ok(())

@@ -98,6 +98,22 @@ fn large_transactions_do_not_take_each_others_room() {
             scope.spawn(move || copy(client));
         }
     });
+    // The counts keep the locks of a gap for a while, so that the transactions overlap.
+    let fill_gap = |client: usize| {
+        let mut connection = server.connect();
+        for round in 0..10 {
+            let key = format!("gap:{client}:{round}");
+            connection.check_all(&format!(
+                "MULTI => OK\nSETRANGE {key} 4999999 x => QUEUED\nBITCOUNT {key} => QUEUED\nEXPIRE {key} 9000 => QUEUED
+                EXEC => [5000000, 4, 1]"
+            ));
+        }
+    };
+    std::thread::scope(|scope| {
+        for client in 0..4 {
+            scope.spawn(move || fill_gap(client));
+        }
+    });
     // Alone, a command evicts for more than a quarter.
     server.connect().check_all("SETRANGE source 9999999 x => 10000000\nCOPY source large => 1");
 }

@@ -2,7 +2,7 @@
 //!
 //! In a line, `@` is the start of a key in the entrance's slot, and `~` that of a key in any slot. `#` is the number of the
 //! repetition. A word that ends with `$N` gets N KiB of filler. A word that ends with `^N` stands N times, and its `?` counts
-//! from 0 to 15.
+//! from 0 to 15. Words that `+` joins repeat together, and a `%` in them is different each time.
 
 use crate::scripts::compressed_payload;
 use crate::support::client::encode;
@@ -71,6 +71,9 @@ pub const VARIANTS: &[Way] = &[
     Way { setup: &[("RPUSH @v $1000", 3)], ..way("copies", "COPY @v @#", 24) },
     Way { setup: &[("RPUSH @v 1^50000", 20)], ..way("elements to sort", "SORT @v LIMIT 0 1", 1) },
     Way { forms: PLAIN, ..way("arguments of a script", "EVAL return 0 ?^700000", 1) },
+    Way { forms: PLAIN, ..way("buffers of a script", "EVAL buffers 1 @v", 1) },
+    Way { forms: PLAIN, ..way("fields with a TTL", "HSETEX @v EX 1000 FIELDS 400000 %+^400000", 1) },
+    Way { forms: PLAIN, ..way("members with a score", "ZADD @v 1+%^400000", 1) },
     Way { setup: STRING, ..way("bit operations", "BITOP NOT @# @v", 24) },
     Way { setup: &[("SADD @v #$1000", 3)], ..way("unions", "SUNIONSTORE @# @v", 24) },
     Way { setup: &[("ZADD @v 1 #$1000", 3)], ..way("ranges", "ZRANGESTORE @# @v 0 -1", 24) },
@@ -87,6 +90,9 @@ const LOOP: &str = "local reply for number = ARGV[1], ARGV[2] do local words = {
 
 /// The word `heap`.
 const HEAP: &str = "local kept = {} for at = 1, 60 do kept[at] = ('x'):rep(1e6 + at) end";
+/// The word `buffers`: a script with a large heap, request and reply.
+const BUFFERS: &str = "local text = ('x'):rep(7e6) redis.call('RPUSH', KEYS[1], text, text) redis.call('DEL', KEYS[1]) \
+    redis.call('SET', KEYS[1], text) return #redis.pcall('MGET', KEYS[1], KEYS[1])";
 /// The type of the word `payload`, which is a compressed string.
 const STRING_TYPE: u8 = 0;
 
@@ -106,12 +112,15 @@ impl Keys {
                 let filler = b"x".repeat(kib.parse::<usize>().expect("a size") << 10);
                 words.push([start.as_bytes(), &filler].concat());
             } else if let Some((word, count)) = word.split_once('^') {
-                let copy = |at: usize| word.replace('?', &(at % 16).to_string()).into_bytes();
-                words.extend((0..count.parse().expect("a count")).map(copy));
+                for at in 0..count.parse::<usize>().expect("a count") {
+                    let copy = word.replace('?', &(at % 16).to_string()).replace('%', &format!("{at:x}"));
+                    words.extend(copy.split('+').map(Vec::from));
+                }
             } else {
                 words.push(match word.as_str() {
                     "payload" => compressed_payload(STRING_TYPE, 7),
                     "heap" => HEAP.into(),
+                    "buffers" => BUFFERS.into(),
                     _ => word.into_bytes(),
                 });
             }

@@ -72,6 +72,7 @@ impl SpecBuilder {
                 runs_while_joining: false,
                 all_shards: false,
                 shares_locks: false,
+                expands: false,
                 whole_database: false,
                 follows_database: false,
                 keeps_caching: false,
@@ -278,6 +279,12 @@ impl SpecBuilder {
     /// or cluster always do.
     pub const fn all_shards(mut self) -> Self {
         self.spec.all_shards = true;
+        self
+    }
+
+    /// Says that a short request may take much memory, although the command copies no other key.
+    pub const fn expands(mut self) -> Self {
+        self.spec.expands = true;
         self
     }
 

@@ -19,6 +19,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("setbit", setbit)
         .arity(4)
         .flags(WRITE | DENYOOM)
+        .expands()
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
         .group(CommandGroup::Bitmap)
         .since("2.2.0")

@@ -26,6 +26,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("bitfield", bitfield)
         .arity(-2)
         .flags(WRITE | DENYOOM)
+        .expands()
         .keys(&[KEY
             .flags(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
             .notes("If all operations are GET, the key is only read.")])

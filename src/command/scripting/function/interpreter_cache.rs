@@ -206,7 +206,7 @@ struct LoadHost {
 }
 
 impl Host for LoadHost {
-    fn call(&mut self, _: Args<'_>, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
+    fn call(&mut self, _: Args<'_>, reply: &mut Vec<u8>, _: usize) -> Result<(), ScriptAbort> {
         reply.extend_from_slice(b"-ERR redis.call/pcall can only be called inside a script invocation\r\n");
         Ok(())
     }
