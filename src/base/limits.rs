@@ -314,8 +314,11 @@ pub const GATEWAY_REPLY_MAX_BYTES: usize = 1024 * 1024 * 1024;
 pub const GATEWAY_TRANSFER_BYTES: usize = 4 * 1024 * 1024;
 /// Retry interval of a request whose slot has no owner.
 pub const GATEWAY_RETRY_MS: u64 = 20;
-/// A request fails if its slot has no owner for this long.
-pub const GATEWAY_RETRY_MAX_MS: u64 = 500;
+/// A link is silent if a request has been waiting for this long without any input. It sends no further request then.
+pub const GATEWAY_SILENCE_MS: u64 = 50;
+/// Rest of a lease in which a node executes no request of a gateway. If the lease ended before the reply, the connection
+/// would close.
+pub const GATEWAY_LEASE_MARGIN_MS: u64 = 100;
 /// MOVED redirects that a request follows at once. It pauses before each further one.
 pub const GATEWAY_REDIRECTS_MAX: u32 = 5;
 /// Concurrent handshakes of the gateway with one node. More would delay leases, and displace other handshakes there.

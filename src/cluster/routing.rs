@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 
 use super::id::NodeId;
+use crate::base::limits::GATEWAY_LEASE_MARGIN_MS;
 use crate::base::lock::RwLock;
 use crate::base::slot::Slot;
 use crate::cluster::slot_set::{SlotSet, WORDS};
@@ -174,6 +175,12 @@ impl SlotRouter {
     #[inline]
     pub fn is_leased(&self, boot_ns: u64) -> bool {
         boot_ns < self.lease_until_ns.load(Ordering::Acquire)
+    }
+
+    /// Whether the lease is valid for long enough after `boot_ns` to execute a request of a gateway.
+    #[inline]
+    pub fn has_lasting_lease(&self, boot_ns: u64) -> bool {
+        self.is_leased(boot_ns + GATEWAY_LEASE_MARGIN_MS * 1_000_000)
     }
 
     /// Whether slots are changing their owner: a migration from this node is paused, or slots are [being

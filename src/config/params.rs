@@ -348,6 +348,9 @@ parameters! {
         cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();
         /// TCP port for clients without cluster support: any node serves every key there. 0 for none.
         gateway_port: u16 = Param::integer("gateway-port", 0, 65535, "0");
+        /// Time, in milliseconds, for which the gateway holds a request that no node can execute, as during a failover.
+        /// 0 for five times `cluster-node-timeout`.
+        gateway_hold_timeout: u64 = Param::integer("gateway-hold-timeout", 0, 3_600_000, "0").mutable();
         /// Whether the gateway runs a transaction over several slots as one transaction for each slot. If not, `EXEC`
         /// fails with `CROSSSLOT`.
         gateway_split_transactions: bool = Param::plain("gateway-split-transactions", "yes").mutable();
@@ -509,6 +512,14 @@ impl Config {
         match self.shared_limit_bytes() as usize {
             0 => BACKLOG_MAX_BYTES,
             bytes => bytes.clamp(READ_BYTES, BACKLOG_MAX_BYTES),
+        }
+    }
+
+    /// `gateway-hold-timeout` in effect. The loss of the leader takes two node timeouts, and more if an election fails.
+    pub fn gateway_hold_ms(&self) -> u64 {
+        match self.gateway_hold_timeout {
+            0 => 5 * self.cluster_node_timeout,
+            timeout_ms => timeout_ms,
         }
     }
 

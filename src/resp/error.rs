@@ -32,6 +32,8 @@ macro_rules! errors {
             NoPermission(String),
             /// `MOVED <slot> <host>:<port>`; see [`Error::moved`].
             Moved { slot: u16, line: String },
+            /// `CLUSTERDOWN … waits for …`: the gateway has held the request in vain.
+            HoldEnded(String),
             /// The request was invalid. The connection is closed after the reply.
             Protocol(ProtocolError),
             /// A fixed line that only one command returns, including the code.
@@ -253,6 +255,7 @@ impl fmt::Display for Error {
             Self::UnknownCommand(line)
             | Self::UnknownSubcommand(line)
             | Self::NoPermission(line)
+            | Self::HoldEnded(line)
             | Self::Moved { line, .. }
             | Self::Custom(line) => formatter.write_str(line),
             fixed => formatter.write_str(fixed.fixed_text().unwrap_or("ERR")),

@@ -9,6 +9,7 @@ use crate::base::limits::LABEL_MAX_BYTES;
 use crate::base::num::parse_i64;
 use crate::command::acl::login::{self, authenticate};
 use crate::command::admin::tracking;
+use crate::command::cluster::gateway::hold_for_this_node;
 use crate::command::core::context::Cx;
 use crate::command::core::session::{Closing, ReplyMode};
 use crate::command::core::spec::arg::Arg;
@@ -277,14 +278,19 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len() > 2 {
         return Err(Error::wrong_arity("ping"));
     }
-    // Health checks wait for PONG before they start the services that need the keys.
-    if cx.hub.persistence.has(Restriction::Loading) && !cx.session.is_internal() {
-        return Err(Error::Loading);
-    }
     // Load balancers in front of gateways must avoid a node that cannot serve, as they avoid a replica with outdated
     // data in Redis. The client port still answers, because clients of the cluster and liveness probes rely on it.
     if cx.session.via_gateway() && cx.worker.is_cluster_member && !cx.worker.has_lease {
+        // Many applications send PING on each new connection, and an election must not fail them.
+        if !cx.data.keeps_locks {
+            hold_for_this_node(cx.hub, cx.worker, cx.session)?;
+            cx.must_retry = true;
+        }
         return Err(Error::ClusterDown);
+    }
+    // Health checks wait for PONG before they start the services that need the keys.
+    if cx.hub.persistence.has(Restriction::Loading) && !cx.session.is_internal() {
+        return Err(Error::Loading);
     }
     if cx.session.client.has(flag::PUBSUB) && cx.reply.proto() == Proto::Resp2 {
         cx.reply.array(2);

@@ -87,6 +87,8 @@ pub struct WorkerState {
     pub users_version: u64,
     /// Whether the node held its lease when the batch began.
     pub has_lease: bool,
+    /// Whether that lease was not about to end. Requests of a gateway need that.
+    pub has_lasting_lease: bool,
     /// Whether a command of the batch has touched data.
     pub touched_data: bool,
     /// Whether the running EXEC found memory full at its start, and nothing to evict.
@@ -157,6 +159,7 @@ impl WorkerLocal {
             is_restricted: false,
             users_version: hub.security.users.version(),
             has_lease: false,
+            has_lasting_lease: false,
             touched_data: false,
             has_exec_found_no_room: false,
             growth: Growth::default(),
@@ -186,7 +189,9 @@ impl WorkerLocal {
         self.lookahead.clear();
         self.state.is_restricted = self.hub.persistence.is_restricted();
         if self.state.is_cluster_member {
-            self.state.has_lease = self.is_leased();
+            let router = &self.hub.cluster.router;
+            self.state.has_lasting_lease = router.has_lasting_lease(self.state.clock.boot_ns());
+            self.state.has_lease = self.state.has_lasting_lease || self.is_leased();
             self.state.touched_data = false;
         }
         // This comes last, so that a batch with a new lease also has the users that came with it.

@@ -4,6 +4,7 @@
 //! be able to log in. It can ask for the node's state, as probes and `larder cluster status` do, and recover a cluster
 //! without a quorum. It cannot change the node, and learns no keys, messages or commands of others.
 
+use crate::command::cluster::gateway::hold_for_this_node;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
@@ -15,7 +16,7 @@ use crate::hub::persistence::Restriction;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 
-/// Longest wait of a command for the first lease. In a healthy cluster, clients see no error.
+/// Longest wait of a command without data for the first lease. In a healthy cluster, clients see no error.
 const WAIT_MAX_MS: u64 = 3_000;
 
 const NOT_JOINED: Error = Error::Fixed(
@@ -43,18 +44,21 @@ pub fn check(
         return Ok(());
     }
     let spec = command.spec;
-    let error = if matches!(route::data_scope(worker, session, command, args), Ok(DataScope::Nothing)) {
-        let has_effects =
-            spec.has(ADMIN) || matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting);
-        (has_effects && !spec.runs_while_joining).then_some(NOT_JOINED)
-    } else {
+    if !matches!(route::data_scope(worker, session, command, args), Ok(DataScope::Nothing)) {
         // This node serves no data without a lease, but the gateway would forward the command.
-        session.via_gateway().then_some(Error::ClusterDown)
-    };
-    let Some(error) = error else { return Ok(()) };
+        if !session.via_gateway() {
+            return Ok(());
+        }
+        hold_for_this_node(&worker.hub, &worker.state, session)?;
+        return Err(AdmitError::Retry);
+    }
+    let has_effects = spec.has(ADMIN) || matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting);
+    if !has_effects || spec.runs_while_joining {
+        return Ok(());
+    }
     if session.retrying_since_ms == 0 {
         session.retrying_since_ms = worker.state.now_ms.max(1);
     }
     let may_wait = worker.state.now_ms < session.retrying_since_ms + WAIT_MAX_MS;
-    Err(if may_wait { AdmitError::Retry } else { error.into() })
+    Err(if may_wait { AdmitError::Retry } else { NOT_JOINED.into() })
 }

@@ -35,9 +35,11 @@ pub fn check(
     let queue =
         session.transaction.as_ref().filter(|_| is_exec).map_or(&[][..], |transaction| &transaction.queue);
     let queued = queue.iter().map(|(command, args)| (command.spec, args.as_args()));
+    // The gateway holds its commands until the node has loaded its keys and joined (`joining`).
+    let is_held = session.via_gateway() && hub.persistence.has(Restriction::Joining);
     let mut must_wait = false;
     for (spec, args) in queued.chain([(command.spec, args)]) {
-        if !session.is_internal() {
+        if !session.is_internal() && !is_held {
             check_loaded(hub, db, spec, args)?;
             check_writable(hub, spec)?;
         }

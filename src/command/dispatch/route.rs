@@ -63,8 +63,9 @@ pub fn admit(
     {
         return Err(error.into());
     }
+    let has_lease = worker.state.has_lasting_lease || worker.state.has_lease && session.link().is_none();
     // A node that has stopped for good serves no slot, but knows the new owners.
-    if !worker.state.has_lease || slot.is_none() && worker.hub.cluster.router.is_stopped() {
+    if !has_lease || slot.is_none() && worker.hub.cluster.router.is_stopped() {
         if let Some(slot) = slot.filter(|_| worker.hub.cluster.router.is_stopped()) {
             return Err(not_served_here(&worker.hub, &mut worker.state, session, slot));
         }
@@ -208,6 +209,7 @@ pub fn is_redirect(error: &Error) -> bool {
             | Error::ClusterDown
             | Error::SlotNotServed
             | Error::DatabaseNotPlaced
+            | Error::HoldEnded(_)
             | Error::SlotBusy
             | Error::Moved { .. }
     )

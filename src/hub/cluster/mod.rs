@@ -5,6 +5,7 @@
 
 pub mod counters;
 pub mod links;
+pub mod outages;
 pub mod sentinel;
 
 use std::collections::HashMap;
@@ -26,6 +27,7 @@ use crate::cluster::slot_table::{ChangeError, MembershipState};
 use crate::hub::clients::{Client, signal};
 use crate::hub::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::hub::cluster::links::GatewayLinks;
+use crate::hub::cluster::outages::Outages;
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::store::keyspace::Keyspace;
 
@@ -267,6 +269,7 @@ pub struct ClusterHandle {
     /// Refusals by other nodes that the gateway's upstreams have acknowledged.
     pub gateway_refusal_acks: AtomicU64,
     pub gateway_links: GatewayLinks,
+    pub gateway_outages: Outages,
     /// Durations of the final pauses of migrations.
     pause_times: Mutex<Histogram>,
     status: RwLock<Arc<NodeStatus>>,
@@ -291,6 +294,7 @@ impl ClusterHandle {
             gateway_upstreams: AtomicU64::new(0),
             gateway_refusal_acks: AtomicU64::new(0),
             gateway_links: GatewayLinks::default(),
+            gateway_outages: Outages::default(),
             pause_times: Mutex::default(),
             status: RwLock::default(),
             rebalance: Mutex::default(),

@@ -35,6 +35,8 @@ pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodePr
             hub.replication.wake_all();
             ownership.loss_notifier().notify_lost(&SlotSet::all());
         }
+        // Replies to the clients of gateways may wait for a lease, and have no timer.
+        hub.cluster.wake_waiting_clients();
         // The leader's answers need the whole period.
         let pause = if lease.is_deferred {
             sleep(Duration::from_millis(CHECK_MS))

@@ -6,7 +6,8 @@
 //!
 //! Before held replies leave, the lease is read again. If this node has lost its slots since, the new owner may lack
 //! the writes. The connection is then closed without a reply. It also closes if the lease expires during the wait,
-//! because a node that is cut off may not reach its replicas for long.
+//! because a node that is cut off may not reach its replicas for long. The clients of gateways must survive an election,
+//! so their replies wait for the next lease, for up to `gateway-hold-timeout`.
 //!
 //! Bounds: `client-output-high-watermark` for the output, and [`HELD_BATCHES_MAX`]. Further batches join the last.
 
@@ -67,12 +68,18 @@ pub(super) fn hold(
 pub(super) fn held_bytes(
     held: &mut Option<Box<HeldReplies>>,
     worker: &WorkerLocal,
-    client: &Arc<Client>,
+    session: &Session,
     reply: &Reply,
 ) -> Result<usize, UnknownOutcome> {
     let Some(replies) = held else { return Ok(0) };
-    let is_leased = || worker.is_leased();
-    let start = replies.release(&worker.hub.replication, client, is_leased).inspect_err(|_| {
+    let client = &session.client;
+    let start = if session.serves_gateway() && awaits_lease(worker) {
+        worker.hub.cluster.wake_when_resumed(client);
+        Ok(replies.0.front().map(|first| first.start))
+    } else {
+        replies.release(&worker.hub.replication, client, || worker.is_leased())
+    };
+    let start = start.inspect_err(|_| {
         info!(
             "closing {}: the node lost its slots or its lease before the replicas had a write",
             client.peer
@@ -82,6 +89,14 @@ pub(super) fn held_bytes(
         *held = None;
     }
     Ok(start.map_or(0, |start| reply.bytes_since(start).min(reply.pending_bytes())))
+}
+
+/// Whether the lease is about to end, or has ended less than `gateway-hold-timeout` ago.
+fn awaits_lease(worker: &WorkerLocal) -> bool {
+    let router = &worker.hub.cluster.router;
+    let now_ns = worker.state.clock.boot_ns();
+    let timeout_ns = worker.state.config().gateway_hold_ms() * 1_000_000;
+    !router.has_lasting_lease(now_ns) && router.is_leased(now_ns.saturating_sub(timeout_ns))
 }
 
 impl HeldReplies {

@@ -365,7 +365,7 @@ impl Connection {
         let Scratch { worker, output, .. } = scratch;
         let stats = &worker.state.stats;
         let reply = self.movable.unsent.as_deref_mut().unwrap_or(output);
-        let Ok(held_bytes) = held_bytes(&mut self.movable.held, worker, &self.guard.client, reply) else {
+        let Ok(held_bytes) = held_bytes(&mut self.movable.held, worker, &self.movable.session, reply) else {
             *output = Reply::default();
             self.movable.state = ConnectionState::Aborted;
             return;

@@ -13,6 +13,7 @@
 //!
 //! Invariants:
 //! - A write with an unknown result is never sent again, except for a flush or a purge.
+//! - Every other request that finds no node is held, until `command::cluster::gateway::Hold` ends its wait.
 //! - No reply overtakes an earlier one.
 //! - Commands of one connection on one slot keep their order, also while the slot migrates.
 //!
@@ -51,7 +52,7 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::base::limits::GATEWAY_TICK_MS;
+use crate::base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
 pub use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::feeds::maintain_feeds;
 pub use crate::server::gateway::pipeline::Pipeline;
@@ -65,7 +66,9 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
     }
     loop {
         pool.wait_until_used().await;
-        sleep(Duration::from_millis(GATEWAY_TICK_MS)).await;
+        // The requests for a suspended node must move on as soon as the table has it as absent.
+        let pause_ms = if pool.has_silent_upstream() { GATEWAY_RETRY_MS } else { GATEWAY_TICK_MS };
+        sleep(Duration::from_millis(pause_ms)).await;
         pool.close_stale();
     }
 }

@@ -17,6 +17,7 @@ use crate::resp::reply::Reply;
 use crate::server::gateway::account::{Account, Charge, PartReply};
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
 use crate::server::gateway::link::Caller;
+use crate::server::gateway::retry::check_hold;
 use crate::server::gateway::upstream::Upstream;
 
 /// Approximate size of the message that precedes a part whose keys are cached.
@@ -52,8 +53,10 @@ pub struct RequestPart {
     pub user: Option<Rc<Caller>>,
     /// Number of redirects that it has followed.
     pub redirects: u32,
-    /// Unix time of the last retry; 0 before the first failure.
-    pub retry_deadline_ms: u64,
+    /// Unix time of the last attempt to send or run it; 0 before the first.
+    pub tried_ms: u64,
+    /// Unix time since which it waits for a node that executes it; 0 before the first failure.
+    pub held_since_ms: u64,
 }
 
 impl From<PlannedPart> for RequestPart {
@@ -77,16 +80,14 @@ impl RequestPart {
             client: None,
             user: None,
             redirects: 0,
-            retry_deadline_ms: 0,
+            tried_ms: 0,
+            held_since_ms: 0,
         }
     }
 
     /// Slot of its keys; `None` for a part that concerns a whole node.
     pub fn slot(&self) -> Option<Slot> {
-        match self.target {
-            PartTarget::Slot(slot) => Some(slot),
-            PartTarget::Node(_) => None,
-        }
+        self.target.slot()
     }
 
     /// Sends the part over an upstream.
@@ -124,7 +125,7 @@ impl RequestPart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     Plain,
-    /// WATCH on a dedicated upstream. EXEC reports its failures.
+    /// WATCH on a dedicated upstream. After a failure it takes a new one, and EXEC reports the loss of earlier keys.
     Watch,
     /// EXEC on the upstream that watches the keys. If the slot or the upstream is lost, so are the watched
     /// keys.
@@ -216,7 +217,9 @@ impl PendingRequest {
         let Some(coverage) = &mut self.coverage else { return false };
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
-        let is_missing_slots = coverage.end_round(replies.clone(), &view, worker.state.clock.wall_ms());
+        let now_ms = worker.state.clock.wall_ms();
+        let is_missing_slots =
+            coverage.end_round(replies.clone(), &view, now_ms, |hold| check_hold(&worker.hub, hold, now_ms));
         // The coverage has copied the results.
         self.charge.add(account, replies.map(<[u8]>::len).sum());
         self.parts.clear();

@@ -53,11 +53,11 @@ impl UpstreamPool {
         Upstream::open(&self.hub, key, purpose)
     }
 
-    /// Returns the shared upstream with this key, and opens it if necessary.
+    /// Returns the shared upstream with this key, and opens it if necessary. Right after a failure it is closed.
     pub fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         let mut upstreams = self.shared.borrow_mut();
         match upstreams.get(&key) {
-            Some(upstream) if !upstream.is_closed() => Rc::clone(upstream),
+            Some(upstream) if !upstream.needs_successor() => Rc::clone(upstream),
             _ => {
                 let upstream = self.open(key, Purpose::Requests);
                 upstreams.insert(key, Rc::clone(&upstream));
@@ -128,15 +128,24 @@ impl UpstreamPool {
         }
     }
 
+    /// Whether a shared upstream is silent.
+    pub fn has_silent_upstream(&self) -> bool {
+        let now_ns = self.hub.clock.mono_ns();
+        self.shared.borrow().values().any(|upstream| upstream.is_silent(now_ns))
+    }
+
     /// Closes upstreams that are unused, or whose node is silent or has left the cluster.
     pub fn close_stale(&self) {
         let view = self.hub.cluster.router.view();
         let now_ns = self.hub.clock.mono_ns();
         let is_usable = |upstream: &Upstream| {
             let is_same_address = |member: &Member| member.peer_address == upstream.address();
+            let is_member = view.table.present().any(is_same_address);
             let is_unusable = match upstream.awaited_slot() {
-                Some(slot) => upstream.is_wait_overdue(now_ns, view.owner(slot).is_some_and(is_same_address)),
-                None => upstream.is_stale(now_ns, view.table.present().any(is_same_address)),
+                Some(slot) => {
+                    upstream.is_wait_overdue(now_ns, view.owner(slot).is_some_and(is_same_address), is_member)
+                }
+                None => upstream.is_stale(now_ns, is_member),
             };
             if is_unusable {
                 upstream.close();

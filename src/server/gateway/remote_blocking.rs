@@ -113,8 +113,6 @@ pub struct RemoteBlock {
     command: RemoteBlockingCommand,
     /// Requests for the last ids that `$` stands for in XREAD, by argument index.
     last_id_requests: Vec<(usize, Rc<UpstreamCall>)>,
-    /// Unix time at which the command was last sent.
-    sent_ms: u64,
     /// Argument of CLIENT UNBLOCK, if the wait must end.
     unblock_reason: Option<&'static str>,
     /// CLIENT UNBLOCK that was forwarded.
@@ -133,7 +131,6 @@ impl RemoteBlock {
             waiter: RemoteWaiter::register(hub, client),
             command,
             last_id_requests: Vec::new(),
-            sent_ms: 0,
             unblock_reason: None,
             unblock_request: None,
             unblock_was_early: false,
@@ -141,14 +138,9 @@ impl RemoteBlock {
         }
     }
 
-    /// Unix time at which the command was last sent.
-    pub fn sent_ms(&self) -> u64 {
-        self.sent_ms
-    }
-
-    /// Whether the command's timeout has expired.
-    pub fn is_expired(&self, now_ms: u64) -> bool {
-        self.command.deadline_ms().is_some_and(|deadline_ms| now_ms >= deadline_ms)
+    /// Unix time at which the command's timeout expires.
+    pub fn deadline_ms(&self) -> Option<u64> {
+        self.command.deadline_ms()
     }
 
     /// Sends the command with its remaining timeout.
@@ -164,7 +156,6 @@ impl RemoteBlock {
                 self.command.resolve_last_id(at, &reply);
             }
         }
-        self.sent_ms = now_ms;
         self.unblock_request = None;
         self.unblock_was_early = false;
         dedicated.upstream.begin_wait(

@@ -1,19 +1,24 @@
-//! Retry policy: decides whether a failed part is sent again, or which error it gets.
+//! Retry policy: decides whether a failed part is held and sent again, or which error it gets.
 
-use crate::base::limits::{GATEWAY_REDIRECTS_MAX, GATEWAY_RETRY_MAX_MS};
+use crate::base::limits::GATEWAY_REDIRECTS_MAX;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::Member;
+use crate::command::cluster::gateway::{Hold, MergeRule};
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::link::Refusal;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
+use crate::resp::error::Error;
 use crate::resp::reply::Proto;
 use crate::server::gateway::account::PartReply;
 use crate::server::gateway::call::CallOutcome;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 
-const OK: &[u8] = b"+OK\r\n";
-const UNREACHABLE: &[u8] = b"-CLUSTERDOWN The gateway cannot reach the node that serves this slot\r\n";
+/// Longest hold for a client that leaves. It has probably timed out, and a late write could undo a newer one of its next
+/// connection. But a client that only has nothing more to send must get through a migration.
+const LEAVING_HOLD_MS: u64 = 500;
+
 /// Reply to a write with an unknown result.
 pub const REPLY_LOST: &[u8] = b"-ERR The gateway lost the connection to the node that serves this slot. \
     The command may or may not have been executed\r\n";
@@ -25,6 +30,10 @@ pub struct RetryPolicy<'a> {
     pub kind: RequestKind,
     /// Whether it may change data.
     pub writes: bool,
+    /// Whether it covers slots in rounds.
+    pub has_rounds: bool,
+    /// Whether its client has closed its side, or the server shuts down.
+    pub is_leaving: bool,
 }
 
 impl RetryPolicy<'_> {
@@ -32,9 +41,8 @@ impl RetryPolicy<'_> {
     pub fn decide(&self, worker: &WorkerLocal, part: &mut RequestPart, outcome: CallOutcome) -> PartState {
         let now_ms = worker.state.now_ms;
         match (self.kind, &outcome) {
-            // The keys are not watched now, so the next EXEC does nothing.
-            (RequestKind::Watch, _) => return PartState::Done(PartReply::short(OK)),
-            (_, CallOutcome::Lost) if self.writes => {
+            // A flush or purge may be repeated, because that only causes misses.
+            (_, CallOutcome::Lost) if self.writes && !self.has_rounds => {
                 increment(&worker.hub.cluster.gateway.errors);
                 return PartState::Done(PartReply::short(REPLY_LOST));
             }
@@ -42,11 +50,11 @@ impl RetryPolicy<'_> {
                 let null: &[u8] = if self.proto == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
                 return PartState::Done(PartReply::short(null));
             }
-            (RequestKind::Plain | RequestKind::Script | RequestKind::Blocking, _) => {}
+            _ => {}
         }
         if matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy)) {
             // The other node replies with an error when that takes too long.
-            part.retry_deadline_ms = 0;
+            part.held_since_ms = 0;
             return PartState::Unsent;
         }
         if let CallOutcome::Refused(Refusal::Moved(owner)) = outcome
@@ -56,23 +64,61 @@ impl RetryPolicy<'_> {
             // An owner that is no member here yet gets the part when this node has the next table.
             part.moved_to = self.view.table.member(owner).map(|member| member.peer_address);
             // The part may wait long behind earlier ones of its slot, and the slot may move again in that time.
-            part.retry_deadline_ms = 0;
+            part.held_since_ms = 0;
             return PartState::Unsent;
         }
-        if part.retry_deadline_ms == 0 {
-            part.retry_deadline_ms = now_ms + GATEWAY_RETRY_MAX_MS;
+        if self.has_rounds {
+            // The next round asks the owner that the slots have by then.
+            return if part.tried_ms == 0 { PartState::Unsent } else { failure(&Error::ClusterDown) };
         }
-        if now_ms >= part.retry_deadline_ms {
-            increment(&worker.hub.cluster.gateway.errors);
-            let reply = match outcome {
-                CallOutcome::Refused(refusal) if !matches!(refusal, Refusal::Moved(_)) => {
-                    refusal.client_reply()
-                }
-                _ => UNREACHABLE.to_vec(),
-            };
-            return PartState::Done(PartReply::short(reply));
+        if part.held_since_ms == 0 {
+            // A plain request is answered at once, so its time in a silent link belongs to the outage.
+            let has_waited = self.kind == RequestKind::Plain && matches!(part.state, PartState::Sent(_));
+            let is_refused = matches!(outcome, CallOutcome::Refused(_));
+            part.held_since_ms = if has_waited && !is_refused { part.tried_ms } else { now_ms };
         }
-        PartState::Unsent
+        if self.is_leaving && now_ms >= part.held_since_ms + LEAVING_HOLD_MS {
+            return failure(&Error::SlotNotServed);
+        }
+        match check_hold(&worker.hub, Hold { target: part.target, since_ms: part.held_since_ms }, now_ms) {
+            Ok(()) => PartState::Unsent,
+            Err(error) => failure(&error),
+        }
+    }
+}
+
+fn failure(error: &Error) -> PartState {
+    PartState::Done(PartReply::short(format!("-{error}\r\n")))
+}
+
+/// As [`Hold::check`], and counts the error.
+pub fn check_hold(hub: &Hub, hold: Hold, now_ms: u64) -> Result<(), Error> {
+    hold.check(hub, now_ms).inspect_err(|_| increment(&hub.cluster.gateway.errors))
+}
+
+/// Continues a request to all nodes without those that have failed or left while it was held.
+pub fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest) {
+    let is_absent = |part: &RequestPart| {
+        part.slot().is_none() && !part.target.member(view).is_some_and(Member::is_present)
+    };
+    let is_stuck = |part: &RequestPart| is_absent(part) && matches!(part.state, PartState::Unsent);
+    if request.coverage.is_some() || !request.parts.iter().any(is_stuck) {
+        return;
+    }
+    if request.merge == MergeRule::FewestReplicas {
+        // The failover may have lost writes.
+        for part in request.parts.iter_mut().filter(|part| is_stuck(part)) {
+            part.state = PartState::Done(PartReply::short(b":0\r\n".as_slice()));
+        }
+    } else if !request.parts.iter().all(is_absent) {
+        request.parts.retain(|part| !is_absent(part));
+        if matches!(request.merge, MergeRule::RandomKey | MergeRule::Keyspace) {
+            // The other nodes have taken its keys over since they have answered.
+            for part in &mut request.parts {
+                part.state = PartState::Unsent;
+                part.held_since_ms = 0;
+            }
+        }
     }
 }
 

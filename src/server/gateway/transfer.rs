@@ -1,7 +1,7 @@
 //! Runs RENAME, RENAMENX, COPY and MOVE between two slots.
 //!
 //! A task of its own executes the steps of [`KeyTransfer`], also if the client disconnects. Attempts end
-//! [`GATEWAY_RETRY_MAX_MS`] after the first one that failed. After a lost connection the result of a write is
+//! [`CHANGES_MAX_MS`] after the first change of the source, or with the hold of a slot. After a lost connection the result of a write is
 //! unknown, so that the client gets an error.
 //!
 //! The value counts for the client as long as the task holds it. Large values wait for their turn, so that many clients do
@@ -16,22 +16,20 @@ use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::base::limits::{
-    GATEWAY_READ_BYTES, GATEWAY_RETRY_MAX_MS, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES,
-    MIGRATION_PAUSE_MAX_MS,
-};
+use crate::base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
 use crate::base::slot::Slot;
-use crate::cluster::routing::SlotLocation;
-use crate::command::cluster::gateway::{KeyTransfer, SourceValue, read_integer};
+use crate::command::cluster::gateway::{Hold, KeyTransfer, PartTarget, SourceValue, read_integer};
 use crate::command::core::link::REPLY_TOO_LARGE;
 use crate::hub::cluster::counters::increment;
-use crate::resp::error::Error;
 use crate::resp::reply::Proto;
 use crate::server::gateway::account::{Charge, PartReply};
 use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::server::gateway::pool::{UpstreamPool, Watcher};
-use crate::server::gateway::retry::REPLY_LOST;
+use crate::server::gateway::retry::{REPLY_LOST, check_hold};
 use crate::server::gateway::upstream::{Upstream, UpstreamKey};
+
+/// Time for which the copy is repeated while other clients change the source.
+const CHANGES_MAX_MS: u64 = 500;
 
 const NOT_COMPLETED: &[u8] = b"-TRYAGAIN The gateway could not complete the command, because a node is \
     unreachable or the source key changes too often. The source key still exists, and the destination may be a copy \
@@ -63,8 +61,16 @@ pub fn start(pool: &Rc<UpstreamPool>, client: &Rc<ReplyNotifier>, transfer: KeyT
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         let notifier = ReplyNotifier::new(waker, account);
         notifier.copies_replies.set(true);
-        let mut run =
-            TransferRun { pool: &pool, notifier, transfer, source: None, turn: None, has_written: false };
+        let slot = transfer.source_slot();
+        let mut run = TransferRun {
+            pool: &pool,
+            notifier,
+            transfer,
+            slot,
+            source: None,
+            turn: None,
+            has_written: false,
+        };
         result.complete(CallOutcome::Reply(PartReply::short(run.finish().await)));
     });
     call
@@ -74,6 +80,8 @@ struct TransferRun<'a> {
     pool: &'a Rc<UpstreamPool>,
     notifier: Rc<ReplyNotifier>,
     transfer: KeyTransfer,
+    /// The slot of the last step.
+    slot: Slot,
     /// Connection that watches the source.
     source: Option<Watcher>,
     /// The worker's permission to hold a large value.
@@ -86,29 +94,40 @@ impl TransferRun<'_> {
     /// Repeats the steps until they succeed or fail for good. Returns the reply.
     async fn finish(&mut self) -> Vec<u8> {
         let hub = &self.pool.hub;
-        let mut deadline_ms = None;
+        let mut held_since_ms = None;
+        let mut first_change_ms = None;
         loop {
-            match self.attempt().await {
+            let attempt = self.attempt().await;
+            let now_ms = hub.clock.wall_ms();
+            match attempt {
                 Ok(reply) | Err(StepError::Failed(reply)) => return reply,
                 Err(StepError::Lost) => {
                     increment(&hub.cluster.gateway.errors);
                     return REPLY_LOST.to_vec();
                 }
-                Err(StepError::Retry) => sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await,
+                Err(StepError::Retry) => {
+                    let since_ms = *held_since_ms.get_or_insert(now_ms);
+                    match check_hold(hub, Hold { target: PartTarget::Slot(self.slot), since_ms }, now_ms) {
+                        Ok(()) => sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await,
+                        Err(_) if self.has_written => return NOT_COMPLETED.to_vec(),
+                        Err(error) => return format!("-{error}\r\n").into_bytes(),
+                    }
+                }
                 // The next attempt may come between two writes.
-                Err(StepError::Changed) => {}
-            }
-            let now_ms = hub.clock.wall_ms();
-            if now_ms >= *deadline_ms.get_or_insert(now_ms + GATEWAY_RETRY_MAX_MS) {
-                increment(&hub.cluster.gateway.errors);
-                return NOT_COMPLETED.to_vec();
+                Err(StepError::Changed) => {
+                    if now_ms >= *first_change_ms.get_or_insert(now_ms) + CHANGES_MAX_MS {
+                        increment(&hub.cluster.gateway.errors);
+                        return NOT_COMPLETED.to_vec();
+                    }
+                }
             }
             increment(&hub.cluster.gateway.retries);
         }
     }
 
     async fn attempt(&mut self) -> Result<Vec<u8>, StepError> {
-        let key = upstream_key(self.pool, self.transfer.source_slot()).await?;
+        self.slot = self.transfer.source_slot();
+        let key = upstream_key(self.pool, self.slot)?;
         let known = self.source.take().filter(|known| known.key() == key && !known.is_closed());
         let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(key)));
         if self.turn.is_none() {
@@ -139,9 +158,9 @@ impl TransferRun<'_> {
         if !self.transfer.removes_source() {
             confirm(source, &self.notifier, &self.transfer).await?;
         }
+        self.slot = self.transfer.destination_slot();
         // A request with a large value, or one that waits for a script, delays no other client.
-        let destination =
-            self.pool.script_upstream(upstream_key(self.pool, self.transfer.destination_slot()).await?);
+        let destination = self.pool.script_upstream(upstream_key(self.pool, self.slot)?);
         let request = self.transfer.write_request(&value, self.has_written);
         drop(payload);
         let _charge = Charge::new(&self.notifier.account, request.len());
@@ -150,6 +169,7 @@ impl TransferRun<'_> {
             other => other,
         })?;
         self.has_written = true;
+        self.slot = self.transfer.source_slot();
         if self.transfer.removes_source() {
             confirm(source, &self.notifier, &self.transfer).await?;
         }
@@ -167,18 +187,12 @@ async fn confirm(
     if reply.starts_with(b"*-1") { Err(StepError::Changed) } else { Ok(()) }
 }
 
-/// The key of an upstream to a slot's owner. At the first use of a database, it waits for the placement.
-async fn upstream_key(pool: &UpstreamPool, slot: Slot) -> Result<UpstreamKey, StepError> {
+/// The key of an upstream to a slot's owner. At the first use of a database, it asks for the placement.
+fn upstream_key(pool: &UpstreamPool, slot: Slot) -> Result<UpstreamKey, StepError> {
     let cluster = &pool.hub.cluster;
-    let deadline_ms = pool.hub.clock.wall_ms() + MIGRATION_PAUSE_MAX_MS;
-    while cluster.router.locate(&cluster.router.view(), slot) == SlotLocation::Unplaced {
-        if pool.hub.clock.wall_ms() >= deadline_ms {
-            return Err(StepError::Failed(format!("-{}\r\n", Error::DatabaseNotPlaced).into_bytes()));
-        }
-        cluster.request_placement(slot);
-        sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await;
-    }
-    let address = cluster.router.view().owner(slot).ok_or(StepError::Retry)?.peer_address;
+    cluster.request_placement(slot);
+    let view = cluster.router.view();
+    let address = view.owner(slot).filter(|owner| owner.is_present()).ok_or(StepError::Retry)?.peer_address;
     Ok(UpstreamKey { address, proto: Proto::Resp2, database: slot.database() })
 }
 

@@ -5,6 +5,9 @@
 //! task writes and reads. When it fails, each pending request learns whether any of its bytes were sent. If
 //! not, it may be sent again. Otherwise its result is unknown.
 //!
+//! A request is not written into a link that may be dead: the task reads before it writes, and writes nothing while the
+//! link is [silent](GATEWAY_SILENCE_MS). So the requests for a suspended node stay unsent, except for the first ones.
+//!
 //! Requests of a slot keep their order even if the slot leaves the other node and returns. After a refusal,
 //! that node also refuses all later requests of the slot until this side acknowledges the refusal
 //! ([`LinkMessage::AcknowledgeRefusals`]). The upstream acknowledges it at once. Clients with pending requests then send nothing
@@ -37,8 +40,9 @@ use tracing::debug;
 
 use crate::base::limits::{
     GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_RESPONSE_TIMEOUT_MS,
-    GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX,
-    GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
+    GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS,
+    GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN,
+    WRITE_SLICES, YIELD_AFTER_READS,
 };
 use crate::base::slot::Slot;
 use crate::command::core::link::{LinkClient, LinkMessage, Refusal};
@@ -126,7 +130,7 @@ struct UpstreamState {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     waker: Option<Waker>,
-    /// Time of the last write or read on the monotonic clock.
+    /// Time of the last write or read on the monotonic clock. The end of the upstream counts as a use.
     last_used_ns: u64,
     last_heard_ns: u64,
     wait: Option<UpstreamWait>,
@@ -139,8 +143,6 @@ struct UpstreamState {
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
     refusal_acks: u64,
-    /// The acknowledgement was queued while the socket was being read, and must still be written.
-    refusal_ack_unwritten: bool,
     closed: bool,
 }
 
@@ -191,6 +193,18 @@ impl Upstream {
     /// Whether the upstream has failed or was closed.
     pub fn is_closed(&self) -> bool {
         self.state.borrow().closed
+    }
+
+    /// Whether the upstream has been closed for so long that a new one should be tried. Without this pause, the held requests
+    /// of many clients would dial a dead node all the time.
+    pub fn needs_successor(&self) -> bool {
+        let state = self.state.borrow();
+        state.closed && self.hub.clock.mono_ns() >= state.last_used_ns + GATEWAY_RETRY_MS * 1_000_000
+    }
+
+    /// Whether requests have been waiting for [`GATEWAY_SILENCE_MS`] without any input.
+    pub fn is_silent(&self, now_ns: u64) -> bool {
+        self.state.borrow().is_silent(now_ns)
     }
 
     /// Whether the limits for pending requests are reached. The last request may exceed `max_bytes`.
@@ -325,8 +339,9 @@ impl Upstream {
         self.state.borrow().wait.map(|wait| wait.slot)
     }
 
-    /// Whether a blocking command has waited too long. `owned` says whether the other node owns the slot.
-    pub fn is_wait_overdue(&self, now_ns: u64, owned: bool) -> bool {
+    /// Whether a blocking command has waited too long. `owned` says whether the other node owns the slot, and
+    /// `member` is as for [`Self::is_stale`].
+    pub fn is_wait_overdue(&self, now_ns: u64, owned: bool, member: bool) -> bool {
         let mut state = self.state.borrow_mut();
         let Some(wait) = &mut state.wait else { return false };
         let is_past = |since_ns: u64, for_ms: u64| now_ns.saturating_sub(since_ns) / 1_000_000 > for_ms;
@@ -335,7 +350,8 @@ impl Upstream {
             (false, 0) => now_ns,
             (false, since_ns) => since_ns,
         };
-        wait.not_owner_since_ns != 0 && is_past(wait.not_owner_since_ns, GATEWAY_STALE_BLOCK_MS)
+        let redirect_ms = if member { GATEWAY_STALE_BLOCK_MS } else { GATEWAY_REMOVED_NODE_TIMEOUT_MS };
+        wait.not_owner_since_ns != 0 && is_past(wait.not_owner_since_ns, redirect_ms)
             || wait.deadline_ns.is_some_and(|deadline_ns| is_past(deadline_ns, GATEWAY_RESPONSE_TIMEOUT_MS))
     }
 
@@ -352,7 +368,7 @@ impl Upstream {
         if state.closed { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Writes and reads as far as the socket allows, within the limits of a poll. Completes only with an error.
+    /// Reads and writes as far as the socket allows, within the limits of a poll. Completes only with an error.
     fn poll(
         &self,
         stream: &mut LinkSocket,
@@ -366,36 +382,37 @@ impl Upstream {
         if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             state.waker = Some(cx.waker().clone());
         }
+        self.read(&mut state, stream, input, cx)?;
         if !state.output.is_empty() {
-            state.last_used_ns = self.hub.clock.mono_ns();
+            let now_ns = self.hub.clock.mono_ns();
+            state.last_used_ns = now_ns;
+            // The other node answers the first request without the later ones, and that reply wakes this task.
+            let is_first_written = state
+                .in_flight
+                .front()
+                .is_some_and(|first| first.start + first.bytes as u64 <= state.written_bytes);
+            if !is_first_written || !state.is_silent(now_ns) {
+                state.write(stream, cx)?;
+            }
         }
-        while !state.output.is_empty() {
-            let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
-            let filled = state.output.slices(&mut slices);
-            let length = match Pin::new(&mut *stream).poll_write_vectored(cx, &slices[..filled]) {
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(Ok(length)) => length,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => break,
-            };
-            state.output.advance(length);
-            state.written_bytes += length as u64;
-        }
-        if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(cx) {
-            return Poll::Ready(Err(error));
-        }
+        let _ = Pin::new(&mut *stream).poll_flush(cx)?;
+        Poll::Pending
+    }
+
+    /// Takes the replies that have arrived.
+    fn read(
+        &self,
+        state: &mut UpstreamState,
+        stream: &mut LinkSocket,
+        input: &mut ReplyBuffer,
+        cx: &mut Context<'_>,
+    ) -> io::Result<()> {
         for _ in 0..YIELD_AFTER_READS {
             input.bytes.reserve(GATEWAY_READ_BYTES);
-            match pin!(stream.read_buf(&mut input.bytes)).poll(cx) {
-                Poll::Pending => {
-                    if std::mem::take(&mut state.refusal_ack_unwritten) {
-                        cx.waker().wake_by_ref();
-                    }
-                    return Poll::Pending;
-                }
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
-                Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+            match pin!(stream.read_buf(&mut input.bytes)).poll(cx)? {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Poll::Ready(_) => {}
             }
             state.last_heard_ns = self.hub.clock.mono_ns();
             let acks_before = state.refusal_acks;
@@ -405,7 +422,7 @@ impl Upstream {
             }
         }
         yield_task(cx);
-        Poll::Pending
+        Ok(())
     }
 
     /// Fails all pending requests, depending on whether they were sent.
@@ -416,6 +433,7 @@ impl Upstream {
                 return;
             }
             state.closed = true;
+            state.last_used_ns = self.hub.clock.mono_ns();
             state.output = Output::default();
             (std::mem::take(&mut state.in_flight), state.written_bytes)
         };
@@ -428,6 +446,26 @@ impl Upstream {
 }
 
 impl UpstreamState {
+    /// Writes the output as far as the socket accepts it.
+    fn write(&mut self, stream: &mut LinkSocket, cx: &mut Context<'_>) -> io::Result<()> {
+        while !self.output.is_empty() {
+            let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
+            let filled = self.output.slices(&mut slices);
+            let length = match Pin::new(&mut *stream).poll_write_vectored(cx, &slices[..filled])? {
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(length) => length,
+                Poll::Pending => break,
+            };
+            self.output.advance(length);
+            self.written_bytes += length as u64;
+        }
+        Ok(())
+    }
+
+    fn is_silent(&self, now_ns: u64) -> bool {
+        !self.in_flight.is_empty() && now_ns >= self.last_heard_ns + GATEWAY_SILENCE_MS * 1_000_000
+    }
+
     fn is_stale(&self, now_ns: u64, member: bool) -> bool {
         let for_ms = |since_ns: u64| now_ns.saturating_sub(since_ns) / 1_000_000;
         match (self.in_flight.is_empty(), member) {
@@ -473,7 +511,6 @@ impl UpstreamState {
     fn acknowledge_refusal(&mut self) {
         if !self.refusal_ack_pending {
             self.refusal_ack_pending = true;
-            self.refusal_ack_unwritten = true;
             self.refusal_acks += 1;
             self.push_message(LinkMessage::AcknowledgeRefusals);
         }

@@ -1,6 +1,7 @@
 //! The gateway keeps the order of one connection's requests for a key while the key's slot changes owner. The
 //! other nodes are fakes that learn of the change at different times.
 
+use larder::base::limits::GATEWAY_SILENCE_MS;
 use larder::base::slot::slot_of;
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_table::{Member, SlotTable};
@@ -15,7 +16,7 @@ use std::task::Context;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::nodes::{Node, bootstrapped_table, id, member, migrate, start_node_with_gateway};
+use crate::nodes::{Node, bootstrapped_table, declare_dead, id, member, migrate, start_node_with_gateway};
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
 use crate::support::server::wait_until;
@@ -24,6 +25,7 @@ use crate::support::server::wait_until;
 const QUIET: Duration = Duration::from_millis(200);
 /// Longest wait for an event.
 const LIMIT: Duration = Duration::from_secs(30);
+const SHORT_HOLD: &str = "CONFIG SET gateway-hold-timeout 500";
 
 /// Reaction of a fake node to a request.
 enum Answer {
@@ -222,8 +224,10 @@ fn requests_go_only_to_members() {
         reply_text("+OK")
     });
     let stage = TestGateway::with_ids([redirecting, stranger], [id(1), id(7)]);
-    let reply = stage.connect().cmd(&["SET", &stage.key, "1"]).to_string();
-    assert!(reply.starts_with("-CLUSTERDOWN The gateway cannot reach"), "{reply}");
+    let mut client = stage.connect();
+    client.check(SHORT_HOLD, "OK");
+    let reply = client.cmd(&["SET", &stage.key, "1"]).to_string();
+    assert!(reply.starts_with(&format!("-CLUSTERDOWN Slot {} waits for node ", stage.slot)), "{reply}");
     assert!(log.lines().is_empty(), "{:#?}", log.lines());
 }
 
@@ -354,6 +358,33 @@ fn reads_are_not_retried_after_a_later_write() {
 }
 
 #[test]
+fn a_write_is_not_sent_into_a_silent_link() {
+    let log = Arc::new(Log::default());
+    let silent = fake_node(&log, |log, request| {
+        log.note(request);
+        log.has("the test is over", LIMIT);
+        Answer::Hangup
+    });
+    let next = fake_node(&log, |_, _| reply_text(":1"));
+    let stage = TestGateway::new([silent, next]);
+    let [mut first, mut second] = [stage.connect(), stage.connect()];
+    send(&mut first, &stage.key, &["INCR #"]);
+    assert!(log.has(&format!("INCR {}", stage.key), LIMIT));
+    thread::sleep(Duration::from_millis(GATEWAY_SILENCE_MS));
+    send(&mut second, &stage.key, &["INCR #"]);
+    let forwarded = || stage.node.hub.stats.threads().map(|stats| stats.gateway_remote.get()).sum::<u64>();
+    wait_until("the gateway has taken both requests", || forwarded() == 2);
+    let mut table = SlotTable::clone(&stage.table);
+    migrate(&mut table, &[(stage.slot, stage.slot)], id(2));
+    declare_dead(&mut table, id(1), 10);
+    stage.node.follow(&Arc::new(table));
+    let reply = first.reply().to_string();
+    assert!(reply.contains("may or may not have been executed"), "{reply}");
+    second.expect("1");
+    log.note("the test is over");
+}
+
+#[test]
 fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let (nodes, table) = crate::nodes::cluster(2);
     let of_first =
@@ -423,6 +454,7 @@ fn enqueue_job(answer: fn() -> Answer) -> (String, Vec<String>) {
     };
     let queue = (0..).map(|number| format!("q{number}")).find(is_of_second).expect("every node owns slots");
     let mut client = stage.connect();
+    client.check(SHORT_HOLD, "OK");
     client.check_all(&format!("MULTI => OK\nRPUSH {queue} 1 => QUEUED\nHSET {} f v => QUEUED", stage.key));
     (client.line("EXEC").to_string(), log.lines())
 }

@@ -4,7 +4,6 @@
 use crate::nodes::{bootstrapped_table, declare_dead, migrate};
 use crate::support::embedded::client_of;
 use larder::app;
-use larder::base::limits::MIGRATION_PAUSE_MAX_MS;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::routing::RoutingView;
@@ -37,6 +36,7 @@ const ATTEMPTS: usize = 10;
 fn member(number: u8) -> Member {
     let process = NodeProcess { id: NodeId([number; 20]), incarnation: 1 };
     Member {
+        name: format!("node-{number}"),
         client_address: ClientAddress {
             host: format!("10.0.0.{number}"),
             port: 7000 + u16::from(number),
@@ -166,12 +166,46 @@ fn data_commands_fail_without_a_lease() {
     }
     node.assert_reply(&["PING"], "+PONG\r\n");
     node.assert_reply(&["PUBLISH", &mine, "m"], ":0\r\n");
-    // A load balancer in front of the gateways chooses another node.
+}
+
+#[test]
+fn the_gateway_holds_commands_until_its_node_has_a_lease_again() {
+    let mut node = Node::serving();
+    let mine = node.key_of(1);
     node.session.origin = Origin::Gateway(GatewaySession::default());
-    node.assert_reply(&["PING"], refused);
-    node.hub.cluster.router.extend_lease(u64::MAX);
-    node.assert_reply(&["PING"], "+PONG\r\n");
-    node.assert_reply(&["GET", &mine], "$1\r\nv\r\n");
+    for (words, reply) in [(&["INCR", &mine][..], ":1\r\n"), (&["PING"], "+PONG\r\n")] {
+        node.hub.cluster.router.end_lease();
+        assert_eq!(node.reply_to(words), None);
+        // An election takes less than a node timeout.
+        node.session.retrying_since_ms -= Config::default().cluster_node_timeout;
+        assert_eq!(node.reply_to(words), None);
+        node.hub.cluster.router.extend_lease(u64::MAX);
+        node.assert_reply(words, reply);
+    }
+}
+
+#[test]
+fn commands_fail_at_once_while_an_outage_outlasts_the_hold() {
+    let mut node = Node::serving();
+    let mine = node.key_of(1);
+    node.session.origin = Origin::Gateway(GatewaySession::default());
+    node.hub.clock.stop_and_advance_wall_ms(0);
+    node.hub.cluster.router.end_lease();
+    assert_eq!(node.reply_to(&["GET", &mine]), None);
+    node.session.retrying_since_ms -= Config::default().gateway_hold_ms();
+    let error = |subject: &str| {
+        format!(
+            "-CLUSTERDOWN {subject} waits for node node-1, which has no lease; see larder cluster status\r\n"
+        )
+    };
+    for _ in 0..2 {
+        node.assert_reply(&["GET", &mine], &error(&format!("Slot {}", slot_of(mine.as_bytes()).number())));
+    }
+    // A load balancer in front of the gateways chooses another node.
+    node.assert_reply(&["PING"], &error("The command"));
+    // A later outage has a hold of its own.
+    node.hub.clock.stop_and_advance_wall_ms(1_000);
+    assert_eq!(node.reply_to(&["GET", &mine]), None);
 }
 
 #[test]
@@ -188,7 +222,7 @@ fn a_command_waits_for_the_placement_of_its_database_for_a_limited_time() {
     node.assert_reply(&["SELECT", "1"], "+OK\r\n");
     node.assert_reply(&["PING"], "+PONG\r\n");
     assert_eq!(node.reply_to(&["GET", "k"]), None);
-    node.session.retrying_since_ms -= MIGRATION_PAUSE_MAX_MS;
+    node.session.retrying_since_ms -= Config::default().gateway_hold_ms();
     let error =
         "-CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status\r\n";
     node.assert_reply(&["GET", "k"], error);

@@ -479,7 +479,8 @@ fn the_clusterdown_replies_of_a_gateway_are_counted() {
     if !prometheus::is_installed() {
         return;
     }
-    let mut cluster = Cluster::start(3, &[&flags()[..], LONG_TIMEOUT].concat());
+    let short_hold = ["--gateway-hold-timeout", "500"];
+    let mut cluster = Cluster::start(3, &[&flags()[..], LONG_TIMEOUT, &short_hold].concat());
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     prometheus.watch(&ips(&cluster));
@@ -490,11 +491,11 @@ fn the_clusterdown_replies_of_a_gateway_are_counted() {
     cluster.kill(victim);
     let mut client =
         Client::connect(SocketAddr::new(cluster.address(survivor).ip(), GATEWAY_PORT)).expect("a gateway");
-    let reply = client.cmd(&["GET", &key]).to_string();
-    assert!(reply.contains("CLUSTERDOWN The gateway cannot reach"), "{reply}");
+    let reply = client.cmd(&["DEL", &key]).to_string();
+    assert!(reply.starts_with("-CLUSTERDOWN Slot "), "{reply}");
     prometheus.wait_for_value("sum(larder_cluster_errors_total{code=\"CLUSTERDOWN\"})", 1.0);
     let mut background = Background::default();
-    background.repeat(move || drop(client.cmd(&["GET", &key])));
+    background.repeat(move || drop(client.cmd(&["DEL", &key])));
     prometheus.wait_for_silenced(CRASH_EFFECTS);
 }
 

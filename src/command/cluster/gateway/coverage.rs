@@ -1,8 +1,8 @@
 //! The gateway's side of a command that [covers slots](crate::command::core::cover): asks the owners of the missing
 //! slots in rounds, each with the latest slot table, until every slot is covered once.
 //!
-//! The command fails if a node refuses it and keeps its slots, if a slot has no owner for [`GATEWAY_RETRY_MAX_MS`], or
-//! if no further slot is covered for [`MIGRATION_PAUSE_MAX_MS`].
+//! Slots that a node has not covered, because it is unreachable or has refused, are asked for again. The command fails when
+//! the [hold](super::Hold) of a missing slot ends. That hold begins with the last round that has covered slots.
 //!
 //! The slot of an unused database need not be covered. Each node is asked for it all the same, because this node may be
 //! the last to learn of its first use.
@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use super::Hold;
 use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, read_integer, take_element};
 use super::plan::{PartTarget, PlannedPart, part};
-use crate::base::limits::{GATEWAY_RETRY_MAX_MS, MIGRATION_PAUSE_MAX_MS};
+use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
 use crate::base::rng::Rng;
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
@@ -57,10 +58,10 @@ impl Coverage {
         }
     }
 
-    /// Returns one part for each owner of missing slots.
+    /// Returns one part for each present owner of missing slots.
     pub fn begin_round(&mut self, view: &RoutingView) -> Vec<PlannedPart> {
         for slot in self.missing.iter() {
-            if let Some(owner) = view.owner(slot) {
+            if let Some(owner) = view.owner(slot).filter(|owner| owner.is_present()) {
                 self.asked.entry(owner.id).or_default().insert(slot);
             }
         }
@@ -75,33 +76,40 @@ impl Coverage {
         parts
     }
 
-    /// Takes the replies to the parts of a round. Returns whether another round must follow.
+    /// Takes the replies to the parts of a round. Returns whether another round must follow. `may_wait` is
+    /// [`Hold::check`].
     pub fn end_round<'a>(
         &mut self,
         replies: impl Iterator<Item = &'a [u8]>,
         view: &RoutingView,
         now_ms: u64,
+        may_wait: impl FnOnce(Hold) -> Result<(), Error>,
     ) -> bool {
-        for ((node, asked), reply) in take(&mut self.asked).into_iter().zip(replies) {
+        let mut answered = SlotSet::default();
+        for (asked, reply) in take(&mut self.asked).into_values().zip(replies) {
             if let Some((covered, result)) = split_reply(reply).filter(|(slots, _)| slots.is_subset(&asked)) {
                 if !covered.is_empty() {
                     self.progress_ms = Some(now_ms);
                 }
                 self.missing = self.missing.without(&covered);
                 self.results.push(result.to_vec());
-                continue;
-            }
-            // The part has had its retries, so only new owners can help.
-            let is_kept = |slot| view.owner(slot).is_some_and(|owner| owner.id == node);
-            if !reply.starts_with(b"-CLUSTERDOWN ") || asked.iter().any(is_kept) {
+                answered = answered.union(&asked);
+            } else if !reply.starts_with(b"-CLUSTERDOWN ") {
                 self.failure = Some(reply.to_vec());
                 return false;
             }
         }
         self.missing = self.missing.without(&self.unused_databases(view));
-        let has_owners = self.missing.iter().all(|slot| view.owner(slot).is_some());
-        let patience_ms = if has_owners { MIGRATION_PAUSE_MAX_MS } else { GATEWAY_RETRY_MAX_MS };
-        !self.missing.is_empty() && now_ms < *self.progress_ms.get_or_insert(now_ms) + patience_ms
+        let Some(first) = self.missing.iter().next() else { return false };
+        let since_ms = *self.progress_ms.get_or_insert(now_ms);
+        let unanswered = self.missing.without(&answered).iter().next();
+        // An owner that answers without some of its slots has paused them for a migration.
+        if unanswered.is_none() && now_ms < since_ms + MIGRATION_PAUSE_MAX_MS {
+            return true;
+        }
+        let hold = Hold { target: PartTarget::Slot(unanswered.unwrap_or(first)), since_ms };
+        self.failure = may_wait(hold).err().map(|error| format!("-{error}\r\n").into_bytes());
+        self.failure.is_none()
     }
 
     /// Records one event for a flush or a purge that has ended, unless no node has done its part.
@@ -150,7 +158,8 @@ mod tests {
         RoutingView::new(Arc::new(table), NodeId::default())
     }
 
-    /// Runs DBSIZE in rounds a second apart, each with a reply or none, and returns the reply to the client.
+    /// Runs DBSIZE in rounds a second apart, each with a reply or none, and returns the reply to the client. A hold
+    /// lasts three seconds.
     fn run(rounds: &[(&RoutingView, &str)]) -> String {
         let mut coverage =
             Coverage::new(OwnedArgs::from_slices(&["DBSIZE"]).as_args(), SlotSet::hash_slots());
@@ -158,7 +167,10 @@ mod tests {
             let replies = coverage.begin_round(view).into_iter().map(|_| reply.as_bytes());
             let next = rounds.get(number + 1);
             let next_view = next.map_or(*view, |(view, _)| view);
-            assert_eq!(coverage.end_round(replies, next_view, number as u64 * 1000), next.is_some());
+            let now_ms = number as u64 * 1000;
+            let may_wait =
+                |hold: Hold| if now_ms < hold.since_ms + 3000 { Ok(()) } else { Err(Error::ClusterDown) };
+            assert_eq!(coverage.end_round(replies, next_view, now_ms, may_wait), next.is_some());
         }
         let mut reply = Reply::new(Proto::Resp2);
         coverage.write(&MergeRule::Sum, &mut Rng::seeded(1), &mut reply);
@@ -177,11 +189,11 @@ mod tests {
         let second = &view_with_owner(2);
         let unowned = &RoutingView::new(Arc::default(), NodeId::default());
         assert_eq!(run(&[(first, LOW), (first, NONE), (first, DOWN), (second, HIGH)]), ":3\r\n");
-        assert_eq!(run(&[(first, LOW), (first, DOWN)]), DOWN);
+        assert!(run(&[(first, DOWN); 4]).starts_with("-CLUSTERDOWN"));
         assert_eq!(run(&[(first, "-NOPERM no\r\n")]), "-NOPERM no\r\n");
         assert!(run(&[(first, LOW), (second, LOW)]).starts_with("-ERR another node"));
         assert!(run(&[(first, ":3\r\n")]).starts_with("-ERR another node"));
         assert!(run(&[(first, NONE); 6]).starts_with("-CLUSTERDOWN"));
-        assert!(run(&[(first, LOW), (unowned, "")]).starts_with("-CLUSTERDOWN"));
+        assert_eq!(run(&[(first, LOW), (unowned, ""), (second, HIGH)]), ":3\r\n");
     }
 }

@@ -2,6 +2,7 @@
 //! `server::gateway` owns the sockets.
 //!
 //! - `admit` runs a command here if this node serves all its keys, at no extra cost.
+//! - `hold` decides how long a command waits if no node can execute it.
 //! - `plan` splits other commands by slot or node.
 //! - `transaction` splits transactions by slot.
 //! - `coverage` repeats commands on all keys until they have covered each slot.
@@ -26,6 +27,7 @@
 mod blocking;
 mod caching;
 mod coverage;
+mod hold;
 mod merge;
 mod messages;
 mod plan;
@@ -38,6 +40,8 @@ pub use crate::command::cluster::gateway::blocking::{
 };
 pub use crate::command::cluster::gateway::caching::record_reads;
 pub use crate::command::cluster::gateway::coverage::Coverage;
+pub use crate::command::cluster::gateway::hold::Hold;
+pub(in crate::command) use crate::command::cluster::gateway::hold::hold_for_this_node;
 pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk, read_integer};
 pub use crate::command::cluster::gateway::messages::handle_message;
 pub use crate::command::cluster::gateway::scripts::remember_scripts;
@@ -45,7 +49,6 @@ pub use crate::command::cluster::gateway::transaction::{SplitTransaction, has_pa
 pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue};
 pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
 
-use crate::base::limits::{GATEWAY_RETRY_MAX_MS, MIGRATION_PAUSE_MAX_MS};
 use crate::base::num::parse_i64;
 use crate::base::slot::{Slot, slot_in};
 use crate::cluster::routing::SlotLocation;
@@ -58,7 +61,6 @@ use crate::command::core::spec::rules::{GatewayRule, MultiRule, NodeMerge};
 use crate::command::data::keyspace::{existing_database, parse_database_number};
 use crate::command::dispatch::route::{AdmitError, DataScope, data_scope, needs_one_node};
 use crate::config::Config;
-use crate::hub::cluster::counters::increment;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 
@@ -226,7 +228,7 @@ fn admit_here(
     slot: Slot,
 ) -> Result<Option<Slot>, AdmitError> {
     let cluster = &worker.hub.cluster;
-    let (patience_ms, error) = if cluster.router.serves(slot) {
+    if cluster.router.serves(slot) {
         if session.pending_remote_view() != 0
             && session.pending_remote_view() != cluster.router.view_version()
         {
@@ -234,29 +236,17 @@ fn admit_here(
             // first.
             return Err(AdmitError::Retry);
         }
-        if worker.state.has_lease {
+        if worker.state.has_lasting_lease {
             worker.state.touched_data = true;
             return Ok(Some(slot));
         }
-        (GATEWAY_RETRY_MAX_MS, Error::ClusterDown)
     } else {
         match cluster.router.locate(worker.state.routing.current(&cluster.router), slot) {
             SlotLocation::Remote(_) => return Err(AdmitError::Remote(Some(slot))),
-            SlotLocation::Unassigned => (GATEWAY_RETRY_MAX_MS, Error::SlotNotServed),
-            SlotLocation::Unplaced => {
-                cluster.request_placement(slot);
-                (MIGRATION_PAUSE_MAX_MS, Error::DatabaseNotPlaced)
-            }
-            SlotLocation::Paused | SlotLocation::Local => (MIGRATION_PAUSE_MAX_MS, Error::SlotNotServed),
+            SlotLocation::Unplaced => cluster.request_placement(slot),
+            SlotLocation::Unassigned | SlotLocation::Paused | SlotLocation::Local => {}
         }
-    };
-    let now_ms = worker.state.now_ms;
-    if session.retrying_since_ms == 0 {
-        increment(&cluster.counters.commands_paused);
-        session.retrying_since_ms = now_ms.max(1);
     }
-    if now_ms < session.retrying_since_ms + patience_ms {
-        return Err(AdmitError::Retry);
-    }
-    Err(error.into())
+    hold::hold_request(&worker.hub, &worker.state, session, PartTarget::Slot(slot))?;
+    Err(AdmitError::Retry)
 }

@@ -10,6 +10,7 @@ use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::Member;
 use crate::command::core::link::LinkMessage;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::session::Session;
@@ -33,6 +34,22 @@ pub enum PartTarget {
 }
 
 impl PartTarget {
+    /// Its slot; `None` for a whole node.
+    pub fn slot(self) -> Option<Slot> {
+        match self {
+            Self::Slot(slot) => Some(slot),
+            Self::Node(_) => None,
+        }
+    }
+
+    /// The member that it stands for in a view. That member may be absent.
+    pub fn member(self, view: &RoutingView) -> Option<&Member> {
+        match self {
+            Self::Slot(slot) => view.owner(slot),
+            Self::Node(id) => view.table.member(id),
+        }
+    }
+
     /// The database that must be selected for a part. Requests for a whole node run in database 0.
     pub fn database(self) -> usize {
         match self {

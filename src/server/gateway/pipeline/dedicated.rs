@@ -74,42 +74,42 @@ impl Pipeline {
         args: Args<'_>,
     ) -> bool {
         let view = self.current_view(context.worker);
-        if self.watch.is_none() {
-            let owner = view.owner(slot);
-            if owner.is_some_and(|owner| owner.id == view.node_id) {
-                // The slot has just migrated to this node.
-                self.stall_until_retry();
-                return false;
-            }
-            // Keys that were watched on this node have migrated with their slot. The watch of others was lost when
-            // the client moved to another thread.
-            let is_first =
-                context.session.watched.is_empty() && context.session.remote_watched_slot().is_none();
-            let owner = owner.filter(|_| is_first);
-            let upstream = owner.map(|owner| {
-                let address = owner.peer_address;
-                context.upstreams.watcher(UpstreamKey {
-                    address,
-                    proto: reply.proto(),
-                    database: slot.database(),
-                })
-            });
-            self.watch = Some(WatchUpstream { broken: upstream.is_none(), upstream });
+        if self.watch.is_none() && view.is_local(slot) {
+            // The slot has just migrated to this node.
+            self.stall_until_retry();
+            return false;
         }
+        // Keys that were watched on this node have migrated with their slot. The watch of others was lost when the client
+        // moved to another thread.
+        let has_earlier_keys =
+            !context.session.watched.is_empty() || context.session.remote_watched_slot().is_some();
+        let watch =
+            self.watch.get_or_insert(WatchUpstream { upstream: None, has_earlier_keys, broken: false });
+        watch.has_earlier_keys = has_earlier_keys;
+        watch.broken |= has_earlier_keys && watch.upstream.is_none();
         if let Some(gateway) = context.session.gateway_mut() {
             gateway.remote_watched_slot = Some(slot);
         }
-        let upstream =
-            self.watch.as_ref().filter(|watch| !watch.broken).and_then(|watch| watch.upstream.as_ref());
-        let Some(upstream) = upstream else {
+        if watch.broken {
             reply.ok();
             return true;
-        };
-        let mut part = RequestPart::new(PartTarget::Slot(slot), encode(args), 1);
-        part.send(&context.worker.hub, upstream, &self.notifier);
-        self.enqueue(context, reply, PendingRequest::single(RequestKind::Watch, part, false));
+        }
+        let part = RequestPart::new(PartTarget::Slot(slot), encode(args), 1);
+        self.send_request(context, reply, PendingRequest::single(RequestKind::Watch, part, false));
         self.barrier = true;
         true
+    }
+
+    /// Sends WATCH. If its slot has come to this node while it was held, it takes a link to this node.
+    pub(super) fn send_watch(
+        &mut self,
+        context: &GatewayContext<'_>,
+        key: UpstreamKey,
+        part: &mut RequestPart,
+    ) {
+        let Some(watch) = &mut self.watch else { return };
+        let upstream = watch.upstream.get_or_insert_with(|| context.upstreams.watcher(key));
+        part.send(&context.worker.hub, upstream, &self.notifier);
     }
 
     pub(super) fn submit_exec(

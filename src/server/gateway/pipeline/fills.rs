@@ -143,6 +143,7 @@ impl Pipeline {
         let view = context.worker.hub.cluster.router.view();
         for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
             part.state = PartState::Unsent;
+            part.held_since_ms = 0;
             if let Some(client) = &mut part.client {
                 client.is_repeating = true;
             }

@@ -23,7 +23,7 @@
 //! Scripts use upstreams that few clients share (see `UpstreamPool`), and so do requests that wait for the end
 //! of a script. A request waits while another one of its slot is pending on the other kind of upstream.
 //!
-//! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `GATEWAY_RETRY_MAX_MS` for retries. The buffered and
+//! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The buffered and
 //! expected replies are at most `client-output-high-watermark`, except for the first `GATEWAY_PENDING_MIN`
 //! requests. The size of a reply is estimated until it arrives. With the requests, they are at most
 //! `Config::backlog_bytes`, except for the first request.
@@ -47,10 +47,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::{Sleep, sleep};
 
-use crate::base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS, MIGRATION_PAUSE_MAX_MS};
+use crate::base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS};
 use crate::base::slot::Slot;
 use crate::cluster::routing::{RoutingView, VersionedView};
-use crate::cluster::slot_table::Member;
 use crate::command::cluster::gateway::{
     GatewayPlan, MergeRule, PartTarget, PlannedPart, RemoteBlockingCommand, plan, record_reads,
     remember_scripts,
@@ -80,8 +79,10 @@ use crate::server::gateway::upstream::{Upstream, UpstreamKey};
 
 /// Dedicated upstream that watches the session's keys.
 struct WatchUpstream {
-    /// `None` if no node could be found.
+    /// `None` until WATCH is sent, and after its failure.
     upstream: Option<Watcher>,
+    /// The last WATCH was not the first, so a new upstream would lack keys.
+    has_earlier_keys: bool,
     /// The keys are no longer watched reliably, so EXEC must do nothing.
     broken: bool,
 }
@@ -490,19 +491,16 @@ impl Pipeline {
         kind: &mut RequestKind,
         part: &mut RequestPart,
     ) -> bool {
-        let member = member_of(view, part.target);
+        part.tried_ms = context.worker.state.now_ms;
+        let member = part.target.member(view).filter(|member| member.is_present());
         let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
-        if is_local && !matches!(kind, RequestKind::Blocking | RequestKind::Script) {
+        if is_local && *kind == RequestKind::Plain {
             if let Some(done) = run_locally(context, proto, part, &self.notifier) {
                 part.state = PartState::Done(done);
                 return true;
             }
             if context.worker.hub.keyspace.has_reservations() {
                 *kind = RequestKind::Script;
-            }
-            if part.retry_deadline_ms == 0 {
-                // This is the limit for requests on paused slots of this node.
-                part.retry_deadline_ms = context.worker.state.now_ms + MIGRATION_PAUSE_MAX_MS;
             }
             part.state = PartState::Unsent;
             return false;
@@ -518,6 +516,8 @@ impl Pipeline {
         let key = UpstreamKey { address, proto, database: part.target.database() };
         if kind == RequestKind::Blocking {
             self.send_blocking(context, key, part);
+        } else if kind == RequestKind::Watch {
+            self.send_watch(context, key, part);
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
             if kind == RequestKind::Script {
@@ -627,13 +627,6 @@ impl Pipeline {
 /// Number of refusals by other nodes. It changes when a pending request may have been refused.
 fn refusal_acks(hub: &Hub) -> u64 {
     hub.cluster.gateway_refusal_acks.load(Ordering::Relaxed)
-}
-
-fn member_of(view: &RoutingView, target: PartTarget) -> Option<&Member> {
-    match target {
-        PartTarget::Slot(slot) => view.owner(slot),
-        PartTarget::Node(id) => view.table.member(id),
-    }
 }
 
 fn request_kind(is_script: bool) -> RequestKind {

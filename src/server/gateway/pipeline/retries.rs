@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::Pipeline;
-use crate::base::limits::GATEWAY_RETRY_MAX_MS;
 use crate::base::rng::Rng;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
@@ -15,7 +14,10 @@ use crate::resp::reply::{Proto, Reply};
 use crate::server::gateway::call::CallOutcome;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::server::gateway::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered};
+use crate::server::gateway::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered, skip_absent_nodes};
+
+/// A blocking command that fails this long after it was sent has been blocked at its node.
+const BLOCKED_MIN_MS: u64 = 500;
 
 impl Pipeline {
     /// Replies to all pending requests, for a client that moves to another thread. Where the reply of another node
@@ -41,19 +43,20 @@ impl Pipeline {
         let mut pending = mem::take(&mut self.pending);
         fail_overtaken_reads(context.worker, pending.iter_mut());
         for request in &mut pending {
-            // A flush or purge may be repeated, because that only causes misses.
-            let writes = request.writes && request.coverage.is_none();
-            let policy = RetryPolicy { view: &view, proto, kind: request.kind, writes };
+            let policy = RetryPolicy {
+                view: &view,
+                proto,
+                kind: request.kind,
+                writes: request.writes,
+                has_rounds: request.coverage.is_some(),
+                is_leaving: self.is_leaving,
+            };
             for part in &mut request.parts {
                 let mut waits_for_script = false;
                 let outcome = match &part.state {
                     PartState::Done(_) => continue,
-                    // An earlier request of the slot comes first, unless that one has failed after all its
-                    // retries.
-                    PartState::Deferred
-                        if now_ms < part.retry_deadline_ms
-                            || !part.slot().is_some_and(|slot| failed_slots.contains(slot)) =>
-                    {
+                    // An earlier request of the slot comes first, unless that one has failed.
+                    PartState::Deferred if !part.slot().is_some_and(|slot| failed_slots.contains(slot)) => {
                         continue;
                     }
                     PartState::Unsent | PartState::Deferred => CallOutcome::Unsent,
@@ -78,6 +81,7 @@ impl Pipeline {
                 retry_later |=
                     matches!(part.state, PartState::Unsent) && part.moved_to.is_none() && !waits_for_script;
             }
+            skip_absent_nodes(&view, request);
         }
         self.barrier = true;
         if retry_later && !fired {
@@ -98,18 +102,17 @@ impl Pipeline {
         now_ms: u64,
     ) {
         match (kind, &mut self.watch, &self.remote_block) {
-            (RequestKind::Watch, Some(watch), _) => watch.broken = true,
+            (RequestKind::Watch, Some(watch), _) => {
+                watch.upstream = None;
+                watch.broken |= watch.has_earlier_keys;
+            }
             (RequestKind::Blocking, _, Some(remote_block)) => {
-                let has_waited = now_ms >= remote_block.sent_ms().saturating_add(GATEWAY_RETRY_MAX_MS);
+                let has_waited = now_ms >= part.tried_ms + BLOCKED_MIN_MS;
                 if has_waited && !matches!(outcome, CallOutcome::Unsent) {
-                    // This failure is independent of the last one.
-                    part.retry_deadline_ms = 0;
+                    // This failure is independent of the last one. But after its timeout a command must end, also if
+                    // each attempt meets a silent node.
+                    part.held_since_ms = remote_block.deadline_ms().map_or(0, |end_ms| end_ms.min(now_ms));
                     part.redirects = 0;
-                }
-                if remote_block.is_expired(now_ms) && matches!(outcome, CallOutcome::Lost) {
-                    // The other node did not respond long after the timeout. Further attempts could last
-                    // forever.
-                    part.retry_deadline_ms = now_ms.max(1);
                 }
             }
             _ => {}

@@ -1,6 +1,6 @@
 //! Backpressure: a request waits while its client or its upstreams have too much in flight.
 
-use super::{Pipeline, member_of, request_kind};
+use super::{Pipeline, request_kind};
 use crate::base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES};
 use crate::cluster::routing::RoutingView;
 use crate::command::cluster::gateway::{GatewayPlan, PartTarget};
@@ -33,7 +33,8 @@ impl Pipeline {
         plan: &GatewayPlan,
     ) -> bool {
         let mut takes_more = |target: PartTarget, kind: RequestKind| {
-            let member = member_of(view, target).filter(|member| member.id != view.node_id);
+            let member =
+                target.member(view).filter(|member| member.id != view.node_id && member.is_present());
             !member.is_some_and(|member| {
                 let key = UpstreamKey { address: member.peer_address, proto, database: target.database() };
                 self.upstream_for(context.upstreams, key, kind).is_full(self.backlog_bytes)

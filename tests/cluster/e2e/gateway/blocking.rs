@@ -227,20 +227,22 @@ fn blocked_clients_follow_migrated_slots() {
     }
 }
 
+/// BLPOP may already have popped an element. XREAD only reads, so it continues at the next owner.
 #[test]
-fn blocked_clients_get_an_error_if_the_owner_fails() {
+fn only_blocked_writes_get_an_error_if_the_owner_fails() {
     let mut cluster = start(SHORT_TIMEOUT);
     let keys = [key_of(&cluster, 2), format!("{{{}}}:s", key_of(&cluster, 2))];
     let mut clients: Vec<Client> = (0..2).map(|_| connect(&cluster, 0)).collect();
     clients[0].send_line(&format!("BLPOP {} 0", keys[0]));
-    clients[1].send_line(&format!("XREAD BLOCK 0 STREAMS {} $", keys[1]));
+    clients[1].send_line(&format!("XREAD BLOCK 0 STREAMS {} 0", keys[1]));
     wait_for_blocked(&cluster, 2, 2);
     cluster.kill(2);
-    for (client, known) in clients.iter_mut().zip(["may or may not have been executed", "CLUSTERDOWN "]) {
-        let reply = client.reply();
-        assert!(matches!(&reply, Frame::Error(text) if text.contains(known)), "{reply}");
-    }
+    let reply = clients[0].reply().to_string();
+    assert!(reply.contains("may or may not have been executed"), "{reply}");
     cluster.wait_ok();
+    connect(&cluster, 1).check(&format!("XADD {} 5-1 f v", keys[1]), r#""5-1""#);
+    clients[1].expect(&format!(r#"[["{}", [["5-1", ["f", "v"]]]]]"#, keys[1]));
+    let keys = [keys[0].clone(), format!("{}:list", keys[1])];
     for (number, key) in keys.iter().enumerate() {
         clients[number].send_line(&format!("BLPOP {key} 0"));
     }
@@ -346,7 +348,7 @@ fn a_resumed_owner_serves_each_blocked_client_once() {
 /// The owner stays suspended. A command with a timeout is answered at most ten seconds after that timeout.
 #[test]
 fn commands_to_a_suspended_owner_end_in_bounded_time() {
-    let cluster = start(&[]);
+    let cluster = start(&["--gateway-hold-timeout", "500"]);
     let key = key_of(&cluster, 2);
     let mut clients: Vec<Client> = (0..3).map(|_| connect(&cluster, 0)).collect();
     // Opens the links to the owner. A suspended node would answer no handshake, and so receive no command.
@@ -374,5 +376,6 @@ fn commands_to_a_suspended_owner_end_in_bounded_time() {
     cluster.wait("the owner answers again", || !client.line(&format!("LLEN {key}")).is_error());
     let left = list(&client.line(&format!("LRANGE {key} 0 -1")));
     assert!(left.len() <= 1, "{left:?}");
+    cluster.wait("the first gateway reaches it", || !clients[0].line(&format!("LLEN {key}")).is_error());
     clients[0].check(&format!("RPUSH {key}:more x"), "1");
 }

@@ -5,6 +5,7 @@ mod blocking;
 mod caching;
 mod coverage;
 mod databases;
+mod failover;
 mod field_expiry;
 mod fills;
 mod limits;
@@ -17,10 +18,9 @@ mod transfer;
 mod wait;
 
 use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
+use crate::support::cluster::{Cluster, LINGER};
 use crate::support::frame::Frame;
 use crate::support::http;
-use crate::support::nightly::assert_within;
 use crate::support::server::SetOnDrop;
 use crate::support::tool;
 use larder::base::slot::slot_of;
@@ -29,15 +29,12 @@ use std::env;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;
 /// Reply if the keys of a request have different slots.
 const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {x}, \
      or use a database from 1 to 15";
-/// Longest outage after a node has failed.
-const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
 
 fn start(flags: &[&str]) -> Cluster {
     let port = GATEWAY_PORT.to_string();
@@ -430,32 +427,6 @@ fn clients_see_no_error_while_slots_migrate() {
     for (index, count) in counts.iter().enumerate() {
         client.check(&format!("GET c:{index}"), &format!("\"{count}\""));
     }
-}
-
-#[test]
-fn errors_after_a_node_failure_end_within_a_bound() {
-    let mut cluster = start(SHORT_TIMEOUT);
-    let here = key_of(&cluster, 0);
-    let there = key_of(&cluster, 2);
-    let mut client = connect(&cluster, 0);
-    client.check(&format!("SET {there} 1"), "OK");
-    cluster.kill(2);
-    let mut errors = 0;
-    let outage = cluster.wait("the key is served again", || {
-        let reply = client.cmd(&["SET", &there, "2"]);
-        let Frame::Error(text) = reply else { return true };
-        let known = text.starts_with("CLUSTERDOWN ") || text.contains("may or may not have been executed");
-        assert!(known, "{text}");
-        errors += 1;
-        client.check(&format!("SET {here} 1"), "OK");
-        false
-    });
-    assert_within("errors at the gateway end", outage, OUTAGE_LIMIT);
-    client.check(&format!("GET {there}"), "\"2\"");
-    assert!(errors > 0, "a dead node does not answer");
-    cluster.wait_ok();
-    client.check("FLUSHALL", "OK");
-    client.check("DBSIZE", "0");
 }
 
 #[test]

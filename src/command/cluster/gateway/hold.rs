@@ -1,0 +1,108 @@
+//! Decides how long the gateway holds a request that no node can execute now, and words the error after that time.
+//!
+//! A request is held for `gateway-hold-timeout`. If one has waited that long for a node, the outage is no failover. The other
+//! requests for that node then fail at once, or else each request of a pipeline or a page would wait for the whole time.
+
+use super::PartTarget;
+use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
+use crate::cluster::routing::{RoutingView, SlotLocation};
+use crate::command::core::context::WorkerState;
+use crate::command::core::session::Session;
+use crate::hub::Hub;
+use crate::hub::cluster::counters::increment;
+use crate::hub::persistence::Restriction;
+use crate::resp::error::Error;
+
+/// A request that has found no node to execute it.
+#[derive(Clone, Copy, Debug)]
+pub struct Hold {
+    pub target: PartTarget,
+    /// Unix time at which its wait began.
+    pub since_ms: u64,
+}
+
+impl Hold {
+    /// Checks that the request may wait on.
+    ///
+    /// # Errors
+    /// CLUSTERDOWN, with the slot and the node that it waits for.
+    #[cold]
+    pub fn check(self, hub: &Hub, now_ms: u64) -> Result<(), Error> {
+        let router = &hub.cluster.router;
+        let view = router.view();
+        let timeout_ms = hub.config.load().gateway_hold_ms();
+        let waited_ms = now_ms.saturating_sub(self.since_ms);
+        let location = self.target.slot().map(|slot| router.locate(&view, slot));
+        let is_serving = router.has_lasting_lease(hub.clock.boot_ns());
+        let error = match location {
+            Some(SlotLocation::Unplaced) => Error::DatabaseNotPlaced,
+            Some(SlotLocation::Paused | SlotLocation::Local) if is_serving => self.error(hub, &view),
+            _ => {
+                let node = self.target.member(&view).map(|member| member.id);
+                let outages = &hub.cluster.gateway_outages;
+                if waited_ms < timeout_ms && !outages.lasts(node, self.since_ms) {
+                    return Ok(());
+                }
+                outages.record(node, now_ms);
+                return Err(self.error(hub, &view));
+            }
+        };
+        // A migration or a placement is no outage, and must cause no error whatever the timeout.
+        if waited_ms < timeout_ms.max(MIGRATION_PAUSE_MAX_MS) { Ok(()) } else { Err(error) }
+    }
+
+    fn error(self, hub: &Hub, view: &RoutingView) -> Error {
+        let subject = match self.target.slot() {
+            Some(slot) if slot.is_hash_slot() => format!("Slot {}", slot.number()),
+            Some(slot) => format!("Database {}", slot.database()),
+            None => "The command".to_owned(),
+        };
+        let is_starting =
+            hub.persistence.has(Restriction::Loading) || hub.persistence.has(Restriction::Joining);
+        let awaited = match self.target.member(view) {
+            _ if is_starting => "this node, which has not joined its cluster yet".to_owned(),
+            None => "a node to serve it".to_owned(),
+            Some(member) => {
+                let state = if !member.is_present() {
+                    "is down"
+                } else if member.id != view.node_id {
+                    "is unreachable or has no lease"
+                } else if hub.cluster.router.has_lasting_lease(hub.clock.boot_ns()) {
+                    "has paused it"
+                } else {
+                    "has no lease"
+                };
+                format!("node {}, which {state}", member.name)
+            }
+        };
+        Error::HoldEnded(format!("CLUSTERDOWN {subject} waits for {awaited}; see larder cluster status"))
+    }
+}
+
+/// Holds the session's request in its input. The caller must arrange the retry.
+///
+/// # Errors
+/// As [`Hold::check`].
+#[cold]
+pub(in crate::command) fn hold_request(
+    hub: &Hub,
+    worker: &WorkerState,
+    session: &mut Session,
+    target: PartTarget,
+) -> Result<(), Error> {
+    if session.retrying_since_ms == 0 {
+        increment(&hub.cluster.counters.commands_paused);
+        session.retrying_since_ms = worker.now_ms.max(1);
+    }
+    Hold { target, since_ms: session.retrying_since_ms }.check(hub, worker.now_ms)
+}
+
+/// As [`hold_request`], for a request that waits until this node serves.
+#[cold]
+pub(in crate::command) fn hold_for_this_node(
+    hub: &Hub,
+    worker: &WorkerState,
+    session: &mut Session,
+) -> Result<(), Error> {
+    hold_request(hub, worker, session, PartTarget::Node(hub.cluster.router.view().node_id))
+}
