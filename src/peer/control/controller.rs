@@ -157,8 +157,13 @@ fn voter_candidates(node: &Node, table: &SlotTable) -> Vec<VoterCandidate> {
 /// Replaces voters in a separate task. It may take several node timeouts, during which leases must be
 /// granted.
 fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
-    let candidates = node.consensus().exclude_unreachable(voter_candidates(node, table));
-    let wanted = voters::choose(&status.voters, &candidates);
+    let candidates = voter_candidates(node, table);
+    let mut wanted =
+        voters::choose(&status.voters, &node.consensus().exclude_unreachable(candidates.clone()));
+    // A slow candidate gets its next attempt as soon as there is nothing else to do, because its vote is missing.
+    if wanted == status.voters && !status.is_joint {
+        wanted = voters::choose(&status.voters, &candidates);
+    }
     // The previous leader may have died during a change of the voters. Until the change is finished it needs
     // a majority of the old voters as well, and one more death may block it.
     let is_settled = status.learners.is_empty() && !status.is_joint;

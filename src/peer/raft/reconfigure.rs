@@ -15,7 +15,7 @@ use crate::cluster::voters::VoterCandidate;
 use super::types::{Metrics, TypeConfig};
 use super::{Consensus, ConsensusError};
 
-/// Node timeouts for which a node that failed to catch up is not tried again.
+/// Node timeouts for which a node that failed to catch up is tried only if there is no other candidate.
 const UNREACHABLE_TIMEOUTS: u32 = 15;
 
 /// Result of [`Consensus::reconfigure_voters`].
@@ -120,12 +120,13 @@ impl Consensus {
         });
     }
 
-    /// Marks candidates that recently failed to catch up as ineligible. Gossip may hear a node that the
-    /// leader cannot reach, and it would be chosen again and again.
+    /// Marks candidates that recently failed to catch up as ineligible, unless they vote by now. Gossip may hear
+    /// a node that the leader cannot reach, and it would be chosen again and again in place of others.
     pub fn exclude_unreachable(&self, mut candidates: Vec<VoterCandidate>) -> Vec<VoterCandidate> {
+        let voters = self.status().borrow().voters.clone();
         let unreachable = self.shared.unreachable.lock();
         for candidate in &mut candidates {
-            candidate.is_eligible &= !unreachable.contains(&candidate.id);
+            candidate.is_eligible &= !unreachable.contains(&candidate.id) || voters.contains(&candidate.id);
         }
         candidates
     }
