@@ -107,6 +107,7 @@
 //! - the pause at the end of a migration or a drain: `peer/replication/handover.rs`
 //! - a replica has diverged: `peer/replication/anti_entropy.rs`
 //! - a node restarts with its snapshot: `cluster/slot_table/membership.rs` decides, `peer/slots/restore.rs` executes
+//! - whether a node may drain, restart or stop now: `cluster/forecast`
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
 //! # Glossary

@@ -63,7 +63,7 @@ fn overview_source(hub: &Arc<Hub>) -> OverviewSource {
 /// Readiness for `/readyz`; the error is the reason.
 ///
 /// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready before it has received its share of the
-/// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys, and for
+/// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys, the voters and
 /// the replicas of all slots.
 pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     if hub.shutdown_signal.requested().is_some() {

@@ -13,6 +13,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::base::rng::Rng;
+use crate::cluster::forecast::Step;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::hub::overview::history::{History, RECENT};
@@ -105,12 +106,14 @@ async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
         // The state is read first, so the overview counts as outdated if the table changes in between.
         let state = hub.cluster_state();
         let view = hub.cluster.router.view();
+        let status = hub.cluster.status();
         let overview = reports.merge(OwnView {
             health: state.health.clone(),
             connect: connect(hub),
             address: address.map(|address| address.to_string()).unwrap_or_default(),
             table: hub.cluster.is_enabled().then_some(&view.table),
-            leader: hub.cluster.status().leader,
+            leader: status.leader,
+            stop_obstacle: status.situation(&view.table).forecast(Step::StopAny),
             now_ms: hub.clock.wall_ms(),
         });
         hub.overviews.overview.publish(RenderedOverview::new(hub, &overview, state, begun_ns));

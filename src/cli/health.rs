@@ -9,6 +9,7 @@ use crate::cli::json::JsonObject;
 use crate::cli::target::{require_larder, with_address};
 use crate::client::connection::{Fields, ServerConnection};
 use crate::client::endpoint::ServerTarget;
+use crate::cluster::forecast::Shortfall;
 use crate::cluster::health::{Health, Verdict};
 
 /// Digits of a node id in reports.
@@ -33,15 +34,22 @@ pub struct MemberHealth {
     pub state: String,
     /// Unix time; `None` while it is present.
     pub down_since_ms: Option<u64>,
+    /// The data that will not fit into the other nodes if it drains.
+    pub shortfall: Option<Shortfall>,
 }
 
 impl MemberHealth {
-    fn parse(id: &str, line: &str) -> Option<Self> {
+    fn parse(id: &str, line: &str, fields: &Fields) -> Option<Self> {
         let mut values = line.splitn(4, ',').map(|pair| pair.split_once('=').map(|(_, value)| value));
         let state = values.next()??.to_owned();
         let down_since_ms = values.next()??.parse().ok().filter(|since_ms| *since_ms != 0);
         let address = values.next()??.to_owned();
-        Some(Self { id: id.to_owned(), name: values.next()??.to_owned(), address, state, down_since_ms })
+        let name = values.next()??.to_owned();
+        let shortfall = fields.get(&format!("health_shortfall_{id}")).and_then(|line| {
+            let (keys, bytes) = line.strip_prefix("keys=")?.split_once(",bytes=")?;
+            Some(Shortfall { keys: keys.parse().ok()?, bytes: bytes.parse().ok()? })
+        });
+        Some(Self { id: id.to_owned(), name, address, state, down_since_ms, shortfall })
     }
 
     pub fn is_restarting(&self) -> bool {
@@ -95,7 +103,9 @@ impl HealthReport {
         };
         let mut members: Vec<MemberHealth> = fields
             .iter()
-            .filter_map(|(field, line)| MemberHealth::parse(field.strip_prefix("health_node_")?, line))
+            .filter_map(|(field, line)| {
+                MemberHealth::parse(field.strip_prefix("health_node_")?, line, fields)
+            })
             .collect();
         members.sort_by_key(MemberHealth::label);
         Some(Self { health, members, client_address: fields.get("health_client_address").cloned() })

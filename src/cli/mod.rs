@@ -218,7 +218,9 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
         Task::Export { export, server } => {
             Invocation::Transfer(target_of(&server)?, Transfer::Export(export))
         }
-        Task::Upgrade(server) => Invocation::Transfer(target_of(&server)?, Transfer::Upgrade),
+        Task::Upgrade { force, server } => {
+            Invocation::Transfer(target_of(&server)?, Transfer::Upgrade { force })
+        }
         Task::Completions { shell } => Invocation::Print(help::completions(shell)),
         Task::Man => Invocation::Print(help::manual()?),
         Task::Version => Invocation::Print(help::command().render_version()),

@@ -163,6 +163,14 @@ pub fn with_address(text: &str, endpoint: &Endpoint) -> String {
     parts.join("`")
 }
 
+/// A server's refusal that ends in `or use COMMAND FORCE`, with the flag in place of the command.
+pub fn with_force_flag(text: &str) -> String {
+    match text.strip_suffix(" FORCE").and_then(|text| text.rsplit_once(" or use ")) {
+        Some((reason, _)) => format!("{} or use --force", reason.trim_start_matches("ERR ")),
+        None => text.to_owned(),
+    }
+}
+
 /// The certificates for TLS: those of the flags, or else those of the configuration.
 fn tls_files(flags: &ServerFlags, config: &Config) -> anyhow::Result<TlsFiles> {
     let mut config = config.clone();

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::forecast::missing_voters;
 use super::id::NodeId;
 use crate::base::text::{counted, counted_with_verb};
 use crate::cluster::slot_set::SlotSet;
@@ -154,6 +155,10 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
         return degraded(format!("{names} cannot write to dir"), "free some space there");
     }
+    let working = seen.voters.iter().filter(|id| table.member(**id).is_some()).count();
+    if let Some(reason) = missing_voters(table, working).filter(|_| !seen.voters.is_empty()) {
+        return degraded(reason, "wait; if it lasts, check the disk and the connections of the newest node");
+    }
     let lacking = table.under_replicated_slots();
     if lacking.is_empty() {
         return None;
@@ -165,7 +170,7 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
 }
 
 /// The begin of a sentence on these slots, as in `5 slots and database 1 are`.
-fn with_verb(slots: &SlotSet, singular: &str, plural: &str) -> String {
+pub(super) fn with_verb(slots: &SlotSet, singular: &str, plural: &str) -> String {
     let hash_slots = slots.hash_part().len();
     let mut subjects = Vec::from_iter((hash_slots > 0).then(|| counted(hash_slots as u64, "slot")));
     subjects.extend(slots.database_part().iter().map(|slot| format!("database {}", slot.database())));

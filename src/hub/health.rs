@@ -1,7 +1,6 @@
 //! The verdict on a single server, or on the cluster of a node. INFO, the metrics and the command line show this one.
 
 use crate::cluster::health::{self, Health, Observations, Verdict};
-use crate::cluster::id::NodeId;
 use crate::config::choices::EvictionPolicy;
 use crate::hub::Hub;
 use crate::hub::cluster::NodeState;
@@ -35,9 +34,7 @@ impl Hub {
             (state, "") => Some(state.name()),
             (_, reason) => Some(reason),
         };
-        let members = view.table.members.iter().map(|member| member.id);
-        let unreachable: Vec<NodeId> =
-            members.filter(|id| *id != status.node_id && !status.reachable.contains(id)).collect();
+        let unreachable = status.unreachable(&view.table);
         health::assess(&Observations {
             table: &view.table,
             voters: &status.voters,

@@ -64,7 +64,7 @@ pub struct PersistenceStatus {
     pub ending: Ending,
     /// Keys in the snapshot of the shutdown so far; `None` until it begins.
     pub final_saved_keys: Option<u64>,
-    pub is_upgrade_requested: bool,
+    pub requested_upgrade: Option<UpgradeRequest>,
     /// The plan for the last requested upgrade, or the reason why it was refused.
     pub upgrade: Option<Result<String, String>>,
     /// Clients that get a snapshot over their connection, or are about to.
@@ -150,6 +150,13 @@ pub enum Ending {
     Upgrade {
         through_memory: bool,
     },
+}
+
+/// A request for an upgrade in place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpgradeRequest {
+    /// It may cost the cluster keys or its quorum.
+    pub is_forced: bool,
 }
 
 /// A client that has sent SYNC or PSYNC.
@@ -336,9 +343,9 @@ impl Persistence {
     }
 
     /// Requests an upgrade in place. [`PersistenceStatus::upgrade`] will have the result of its checks.
-    pub fn request_upgrade(&self) {
+    pub fn request_upgrade(&self, request: UpgradeRequest) {
         let mut status = self.status();
-        status.is_upgrade_requested = true;
+        status.requested_upgrade = Some(request);
         status.upgrade = None;
         self.notify();
     }

@@ -174,10 +174,8 @@ impl Jobs {
     }
 
     fn start_upgrade(&self) {
-        if !std::mem::take(&mut self.hub.persistence.status().is_upgrade_requested) {
-            return;
-        }
-        let plan = self.program.plan_upgrade(&self.hub).map_err(|error| format!("{error:#}"));
+        let Some(request) = self.hub.persistence.status().requested_upgrade.take() else { return };
+        let plan = self.program.plan_upgrade(&self.hub, request).map_err(|error| format!("{error:#}"));
         self.hub.persistence.status().upgrade = Some(plan.clone().map(|(_, words)| words));
         match plan {
             Ok((ending, words)) => {

@@ -237,12 +237,13 @@ pub fn end(
                 .ok()
         });
     // A failed save must not prevent the restart.
-    let save_or_log = || save_file().unwrap_or_else(|reason| error!("{reason:#}"));
+    let save_or_log = || save_file().inspect_err(|reason| error!("{reason:#}")).err();
     let is_in_memory = in_memory.is_some();
-    if !is_in_memory {
-        save_or_log();
-    }
+    let failure = if is_in_memory { None } else { save_or_log() };
+    let loss = failure.map(|reason| format!("the new program runs, but without the keys: {reason:#}"));
     // The old binary may reject the new configuration and exit, which would lose the snapshot in memory.
-    let on_failure = || is_in_memory.then(save_or_log).unwrap_or_default();
-    Err(anyhow!("cannot restart: {}", program.replace_this_process(hub, in_memory, listeners, on_failure)))
+    let on_failure = || drop(is_in_memory.then(save_or_log));
+    let error =
+        program.replace_this_process(hub, in_memory, listeners, &loss.unwrap_or_default(), on_failure);
+    Err(anyhow!("cannot restart: {error}"))
 }

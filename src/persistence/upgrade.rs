@@ -40,7 +40,7 @@ use crate::config::store::{ChangedParameter, ConfigStore};
 use crate::config::types::human_memory;
 use crate::config::{container, param};
 use crate::hub::Hub;
-use crate::hub::persistence::{Ending, Restriction};
+use crate::hub::persistence::{Ending, Restriction, UpgradeRequest};
 use crate::persistence::save::{SaveOptions, write_snapshot};
 
 /// Descriptors that one message can pass on Linux.
@@ -83,7 +83,7 @@ pub struct Inherited {
     /// The rules of PREFIX SET, one on each line.
     pub rules: Option<String>,
     pub primary: Option<ChangedPrimary>,
-    /// The reason why the earlier program has restarted instead of the new one.
+    /// The reason why the earlier program has restarted instead of the new one, or why its keys are missing.
     pub failure: Option<String>,
 }
 
@@ -107,7 +107,7 @@ impl Program {
     ///
     /// # Errors
     /// The reason why the server goes on as it is.
-    pub fn plan_upgrade(&self, hub: &Hub) -> anyhow::Result<(Ending, String)> {
+    pub fn plan_upgrade(&self, hub: &Hub, request: UpgradeRequest) -> anyhow::Result<(Ending, String)> {
         OS.running_program()?;
         if hub.persistence.has(Restriction::Loading) || hub.shutdown_signal.requested().is_some() {
             bail!("the server is loading or shutting down");
@@ -120,6 +120,13 @@ impl Program {
         let needed = hub.keyspace.used_bytes();
         let has_dir = !hub.config.load().dir.is_empty();
         let free = container::free_memory_bytes().unwrap_or(u64::MAX);
+        if hub.cluster.is_enabled()
+            && !request.is_forced
+            && let Some(obstacle) = hub.forecast(hub.step_of_shutdown(has_dir, needed <= free))
+        {
+            let cause = if has_dir { "" } else { "without --dir the node cannot return: " };
+            bail!("{cause}{}, or use UPGRADE FORCE", obstacle.reason);
+        }
         let memory = format!(
             "the snapshot needs up to {} of memory, and {} is free",
             human_memory(needed),
@@ -172,12 +179,13 @@ impl Program {
     }
 
     /// Replaces this process by the installed program, or else by the running one. Returns only if both fail.
-    /// `on_failure` runs between the two attempts.
+    /// `on_failure` runs between the two attempts. The new program reports `loss`, unless that is empty.
     pub fn replace_this_process(
         &self,
         hub: &Hub,
         snapshot: Option<File>,
         listeners: Vec<TcpListener>,
+        loss: &str,
         on_failure: impl FnOnce(),
     ) -> io::Error {
         let kind = if snapshot.is_some() { WITH_SNAPSHOT } else { WITHOUT_SNAPSHOT };
@@ -204,7 +212,7 @@ impl Program {
                 .exec(),
             Err(error) => error,
         };
-        let failure = format!("cannot start {}: {}", self.path.display(), execute(&self.path, ""));
+        let failure = format!("cannot start {}: {}", self.path.display(), execute(&self.path, loss));
         error!("{failure}; restarting the running program instead");
         on_failure();
         OS.running_program().map_or_else(|error| error, |running| execute(running, &failure))

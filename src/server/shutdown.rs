@@ -7,15 +7,12 @@
 //! A second signal ends the process at once, unless it arrives within `SAME_SIGNAL_NS`: `timeout` and terminals
 //! signal both the process and its group.
 
-use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::process;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use rustix::fs::statvfs;
 use rustix::process::Signal;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -23,12 +20,12 @@ use tokio::time::timeout;
 use tracing::{error, info, warn};
 
 use crate::base::text::counted;
-use crate::cluster::forecast::{Shortfall, SlotCounts};
-use crate::cluster::slot_table::{Member, MembershipState};
+use crate::cluster::forecast::Step;
+use crate::cluster::slot_table::MembershipState;
 use crate::hub::Hub;
 use crate::hub::clients;
-use crate::hub::cluster::{AdminRequest, node_memory};
-use crate::hub::persistence::{Ending, Restriction};
+use crate::hub::cluster::AdminRequest;
+use crate::hub::persistence::{Ending, Restriction, UpgradeRequest};
 use crate::hub::shutdown_signal::ShutdownMode;
 use crate::server::threads::Threads;
 
@@ -64,7 +61,7 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
                         continue;
                     }
                     _ = upgrade.recv() => {
-                        hub.persistence.request_upgrade();
+                        hub.persistence.request_upgrade(UpgradeRequest::default());
                         continue;
                     }
                 };
@@ -99,9 +96,16 @@ pub async fn leave_cluster(hub: &Hub) {
     if !hub.cluster.is_enabled() || time_limit.is_zero() || hub.persistence.has(Restriction::Loading) {
         return;
     }
-    let restarts = will_restart(hub);
-    if let Some(shortfall) = drain_shortfall(hub).filter(|_| !restarts) {
-        warn!("draining: {shortfall}");
+    let is_in_memory = hub.persistence.status().ending == Ending::Upgrade { through_memory: true };
+    let step = hub.step_of_shutdown(hub.keeps_keys_at_shutdown(), is_in_memory);
+    let restarts = matches!(step, Step::Restart(_));
+    // A signal cannot be refused. The end of a whole cluster is no fault.
+    let view = hub.cluster.router.view();
+    if !restarts
+        && view.table.has_successor_for(view.node_id)
+        && let Some(obstacle) = hub.forecast(step)
+    {
+        warn!("draining: {}", obstacle.reason);
     }
     let state = if restarts { MembershipState::Restarting } else { MembershipState::Draining };
     let outcome = match hub.cluster.request(AdminRequest::ShutDown(state)) {
@@ -119,41 +123,6 @@ pub async fn leave_cluster(hub: &Hub) {
         // The node logs the result.
         _ = timeout(time_limit, outcome) => {}
     }
-}
-
-/// Whether the node will return with a snapshot, so that it need not drain. A node that drains already goes on.
-fn will_restart(hub: &Hub) -> bool {
-    let config = hub.config.load();
-    let view = hub.cluster.router.view();
-    let is_draining = |own: &Member| own.state == MembershipState::Draining;
-    if view.table.member(view.node_id).is_none_or(is_draining)
-        || config.cluster_restart_grace == 0
-        || !hub.keeps_keys_at_shutdown()
-    {
-        return false;
-    }
-    let free_bytes =
-        statvfs(config.dir.as_str()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    let is_in_memory = hub.persistence.status().ending == Ending::Upgrade { through_memory: true };
-    // The new snapshot takes the place of an earlier one, which a node would never load.
-    let earlier =
-        config.snapshot_path().and_then(|path| fs::metadata(path).ok()).filter(|file| file.nlink() == 1);
-    let free_bytes = free_bytes.saturating_add(earlier.map_or(0, |file| file.len()));
-    let has_room = is_in_memory || free_bytes >= hub.keyspace.used_bytes();
-    if !has_room {
-        warn!("{} has no room for a snapshot; draining instead", config.dir);
-    }
-    has_room
-}
-
-/// The keys of this node that will not fit into the other nodes. Replicas have the keys already.
-fn drain_shortfall(hub: &Hub) -> Option<Shortfall> {
-    let view = hub.cluster.router.view();
-    // A script can hold a shard for long, and must not delay the shutdown.
-    let shards = (0..hub.keyspace.shards()).filter_map(|shard| hub.keyspace.try_lock(shard));
-    let keys = shards.map(|shard| shard.dbs().map(|(_, db)| db.entries() as u64).sum::<u64>()).sum();
-    let (memory, keys) = node_memory(&hub.keyspace).to_copy(keys, SlotCounts::of(&view.table, view.node_id));
-    Shortfall::forecast(memory, keys, &hub.cluster.status().drain_targets)
 }
 
 /// Closes all connections: idle ones at once, the others when their replies are written. After

@@ -114,6 +114,21 @@ fn an_upgrade_without_free_memory_needs_the_disk() {
     assert!(fs::exists(format!("{dir}/dump.rdb")).is_ok_and(|exists| exists));
 }
 
+/// The snapshot has no room in memory, and exceeds the limit of the file size.
+#[test]
+fn an_upgrade_that_loses_its_snapshot_fails() {
+    if !tool::is_installed("unshare", &["-rm", "true"]) {
+        return;
+    }
+    let (_dir, dir) = directory();
+    fs::write(format!("{dir}/meminfo"), "MemTotal: 1000000 kB\nMemAvailable: 100 kB\n").expect("a file");
+    let program = with_mounts(&dir, &format!("mount --bind {dir}/meminfo /proc/meminfo && ulimit -f 1000"));
+    let server = Server::start_program(&program, &["--metrics-port", "0", "--dir", &dir]);
+    fill_strings(&mut server.connect(), 20_000, 'a');
+    let output = larder(server.address(), &["upgrade"]);
+    assert!(!output.status.success() && output.stderr.contains("without the keys"), "{}", output.all());
+}
+
 #[test]
 fn a_node_keeps_its_keys_over_an_upgrade() {
     let cluster = Cluster::start(3, &["--dir", "{dir}", "--cluster-replicas", "0"]);

@@ -222,7 +222,6 @@ fn errors_are_one_line_with_exit_status_one() {
         (&["--hz", "5", "6"], "--hz: expected one value, got 2"),
         (&["stauts"], "unknown command 'stauts'; did you mean 'status'?"),
         (&["--print-config", "status"], "status"),
-        (&["cluster", "recover"], "there will be two clusters"),
         (&["import", "127.0.0.1:6379"], "write it as redis://host:port"),
         (&["cluster", "drain"], "were not provided: <NODE>; see `larder help cluster`"),
         (&["-q"], "unexpected argument '-q'"),

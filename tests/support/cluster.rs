@@ -522,7 +522,7 @@ impl Cluster {
         })
     }
 
-    /// Whether a node lists exactly the `running` ids as present members, and the voters will not change.
+    /// Whether a node lists exactly the `running` ids as present members and hears them, and the voters will not change.
     fn has_settled_members(&self, number: usize, running: &HashSet<String>) -> bool {
         let members = self.members(number);
         let present = members.iter().filter(|member| !member.is_absent).map(|member| member.id.clone());
@@ -535,6 +535,7 @@ impl Cluster {
         };
         // A forgotten node remains a voter for a moment. An absent one does so until a node without a vote runs.
         present.collect::<HashSet<String>>() == *running
+            && self.info(number, "cluster_members_alive") == running.len().to_string()
             && voters.iter().all(|id| members.iter().any(|member| member.id == *id))
             && (voters.len() == voter_count || voters.len() < voter_count && running.len() < voter_count)
             && (voters.is_subset(running) || running.is_subset(&voters))

@@ -2,12 +2,11 @@
 //! CONFIG GET.
 
 use crate::base::slot::SLOT_COUNT;
-use crate::base::text::counted_with_verb;
 use crate::cli::cluster::databases::{self, DatabaseReport};
 use crate::cli::health::{HealthReport, MemberHealth};
 use crate::client::connection::{Fields, ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
-use crate::cluster::forecast::{NodeMemory, Shortfall, SlotCounts};
+use crate::cluster::forecast::Shortfall;
 use crate::cluster::health::{Health, Verdict};
 use anyhow::anyhow;
 use redis_protocol::resp2::types::OwnedFrame;
@@ -45,8 +44,6 @@ pub struct NodeReport {
     pub keys: Option<u64>,
     /// Memory that counts towards `maxmemory`.
     pub memory_bytes: Option<u64>,
-    /// Memory for the forecast of a drain.
-    pub memory: NodeMemory,
     /// Empty if the user may not read them.
     pub parameters: Fields,
     /// Migrations with this node as source.
@@ -145,28 +142,9 @@ impl ClusterReport {
         !matches!(self.field("cluster_replicas"), "" | "0")
     }
 
-    /// The keys of a node that will not fit into the others if it leaves. `None` if they fit or are there already, or
-    /// if the node does not answer.
+    /// The keys of a node that will not fit into the others if it leaves, by the forecast of the contacted node.
     pub fn shortfall(&self, leaving: &NodeEntry) -> Option<Shortfall> {
-        let mut own = None;
-        let mut targets = Vec::new();
-        for (node, node_report) in &self.nodes {
-            let Ok(node_report) = node_report else { continue };
-            let state = node_report.info.get("cluster_node_state").map(String::as_str);
-            if node.id == leaving.id {
-                own = Some(node_report);
-            } else if node.slots > 0 && state != Some("draining") {
-                // A node without slots has no weight, or is about to leave.
-                targets.push(node_report.memory);
-            }
-        }
-        let own = own?;
-        let count = |field: &str| own.info.get(field).and_then(|slots| slots.parse().ok()).unwrap_or(0);
-        let owned: u64 = count("cluster_slots_owned");
-        let unreplicated = owned.saturating_sub(count("cluster_slots_replicated"));
-        let slots = SlotCounts { owned, unreplicated, copied: count("cluster_slots_copied") };
-        let (memory, keys) = own.memory.to_copy(own.keys.unwrap_or(0), slots);
-        Shortfall::forecast(memory, keys, &targets)
+        self.health.member(&leaving.id)?.shortfall
     }
 
     /// Number of nodes with the contacted node's slot table, including itself.
@@ -184,7 +162,7 @@ impl ClusterReport {
             .count()
     }
 
-    /// The first reason why fewer than `size` nodes serve, or why slots are not balanced or lack replicas, or
+    /// The first reason why fewer than `size` nodes serve, why the forecast of one of them has unfinished work, or
     /// why the verdict is not `ok` although all nodes are present.
     pub fn first_problem(&self, size: usize) -> Option<String> {
         if self.field("cluster_state") != "ok" {
@@ -195,13 +173,9 @@ impl ClusterReport {
             return Some(format!("{} of {size} nodes have joined", self.present_nodes()));
         }
         let version = self.field("cluster_table_version");
-        for (node, node_report) in &self.nodes {
+        let mut unfinished = None;
+        for (node, node_report) in self.nodes.iter().filter(|(node, _)| !node.is_absent) {
             let node_report = match node_report {
-                _ if node.is_absent && node.slots == 0 => continue,
-                _ if node.is_absent => {
-                    let waiting = counted_with_verb(node.slots as u64, "slot", "waits", "wait");
-                    return Some(format!("{} is down, and {waiting} for it", node.address));
-                }
                 Err(why) => return Some(format!("{}: {why:#}", node.address)),
                 Ok(node_report) => node_report,
             };
@@ -216,27 +190,11 @@ impl ClusterReport {
             if field("cluster_table_version") != version {
                 return Some(format!("{} has a different version of the slot table", node.address));
             }
+            unfinished =
+                unfinished.or(Some(field("cluster_unfinished_work")).filter(|work| !work.is_empty()));
         }
-        let migrations = self.number("cluster_migrations_active");
-        let misplaced = self.number("cluster_slots_misplaced");
-        if migrations > 0 || misplaced > 0 {
-            return Some(format!(
-                "{} misplaced, {} in progress",
-                counted_with_verb(misplaced, "slot", "is", "are"),
-                counted_with_verb(migrations, "migration", "is", "are")
-            ));
-        }
-        if self.field("cluster_placement_pending") == "1" {
-            return Some("the members have changed, and the slots have not been placed again".to_owned());
-        }
-        let lacking = self.number("cluster_slots_under_replicated");
-        if lacking > 0 {
-            let slots = counted_with_verb(lacking, "slot", "has", "have");
-            return Some(format!("{slots} too few replicas in sync"));
-        }
-        let is_absent = |id: &str| !self.nodes.iter().any(|(node, _)| node.id == id && !node.is_absent);
-        if let Some(waiting) = databases::with_sizes(self).iter().find(|database| is_absent(&database.node)) {
-            return Some(format!("database {} waits for a node that is down", waiting.database));
+        if let Some(work) = unfinished {
+            return Some(work.to_owned());
         }
         // A script may ask for the status next. With an absent node, the verdict stays degraded until it is replaced.
         let Health { verdict, reason, .. } = &self.health.health;
@@ -310,15 +268,9 @@ fn query(connection: &mut ServerConnection) -> anyhow::Result<NodeReport> {
     let keys = keys.and_then(|keys| keys.parse().ok());
     let memory = connection.call_fields(&["INFO", "memory"])?;
     let memory_bytes = memory.get("used_memory").and_then(|bytes| bytes.parse().ok());
-    let number = |name: &str| memory.get(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(0u64);
-    let memory = NodeMemory {
-        // New keys reuse this memory first.
-        used_bytes: number("used_memory").saturating_sub(number("mem_reusable_bytes")),
-        limit_bytes: number("maxmemory").saturating_sub(number("mem_reserved_bytes")),
-    };
     let parameters = connection.call(&["CONFIG", "GET", "*"]).map(|reply| map_of(&reply)).unwrap_or_default();
     let databases = databases::query(connection).unwrap_or_default();
-    Ok(NodeReport { info, keys, memory_bytes, memory, parameters, migrations, databases })
+    Ok(NodeReport { info, keys, memory_bytes, parameters, migrations, databases })
 }
 
 /// Parses CLUSTER NODES; invalid lines are skipped.
@@ -399,7 +351,7 @@ mod tests {
     #[test]
     fn a_cluster_is_complete_when_every_node_serves_one_table() {
         let info = |text: &str| crate::client::connection::fields_of(text);
-        let good = "cluster_state:ok\r\ncluster_table_version:4\r\ncluster_migrations_active:0\r\ncluster_slots_misplaced:0\r\n";
+        let good = "cluster_state:ok\r\ncluster_table_version:4\r\ncluster_unfinished_work:\r\n";
         let node_report = |text: &str| Ok(NodeReport { info: info(text), ..NodeReport::default() });
         let mut report = ClusterReport {
             info: info(good),
@@ -420,16 +372,13 @@ mod tests {
         assert_eq!(report.nodes_with_same_table(), 1);
         report.nodes[1].1 = node_report(good);
         assert_eq!((report.first_problem(2), report.nodes_with_same_table()), (None, 2));
-        let absent = NodeEntry { is_absent: true, slots: 9, ..NodeEntry::default() };
-        report.nodes.push((absent, Err(anyhow::anyhow!("gone"))));
-        assert!(report.first_problem(2).is_some_and(|why| why.contains("9 slots wait")));
-        report.nodes[2].0.slots = 0;
+        report
+            .nodes
+            .push((NodeEntry { is_absent: true, ..NodeEntry::default() }, Err(anyhow::anyhow!("gone"))));
         report.health.health.verdict = Verdict::Degraded;
         assert_eq!(report.first_problem(2), None);
         assert!(report.first_problem(3).is_some_and(|why| why.contains("2 of 3 nodes")));
-        report.info = info(&format!("{good}cluster_slots_under_replicated:5\r\n"));
-        assert!(report.first_problem(2).is_some_and(|why| why.starts_with("5 slots")));
-        report.info = info(&good.replace("misplaced:0", "misplaced:7"));
-        assert!(report.first_problem(2).is_some_and(|why| why.starts_with("7 slots")));
+        report.nodes[1].1 = node_report(&format!("{good}cluster_unfinished_work:7 slots are misplaced\r\n"));
+        assert_eq!(report.first_problem(2).as_deref(), Some("7 slots are misplaced"));
     }
 }

@@ -1,16 +1,10 @@
 //! The databases 1 to 15 of a cluster: their report from CLUSTER DATABASES, and `larder cluster move-database`.
 
-use crate::base::clock::Clock;
 use crate::cli::cluster::collect::{ClusterReport, map_of};
-use crate::cli::cluster::{POLL_INTERVAL, find_node};
+use crate::cli::cluster::{change, find_node};
 use crate::client::connection::{ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
-use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
-use std::thread;
-
-/// Time in which the cluster must agree on a move.
-const AGREEMENT_MAX_MS: u64 = 10_000;
 
 /// A database, as reported by one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,17 +66,7 @@ pub fn with_sizes(report: &ClusterReport) -> Vec<DatabaseReport> {
 pub fn move_to(target: &ServerTarget, database: u64, node: &str) -> anyhow::Result<String> {
     let report = ClusterReport::collect(target)?;
     let node = find_node(&report, node)?;
-    let mut connection = ServerConnection::open(target)?;
-    connection.call(&["CLUSTER", "MOVE-DATABASE", &database.to_string(), &node.id])?;
-    let clock = Clock::system();
-    while !query(&mut connection)?.iter().any(|known| known.database == database && known.target == node.id) {
-        if clock.mono_ns() >= AGREEMENT_MAX_MS * 1_000_000 {
-            bail!(
-                "the cluster has not agreed on the move yet; see `larder cluster status` and the node's log"
-            );
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
+    change(target, &["CLUSTER", "MOVE-DATABASE", &database.to_string(), &node.id])?;
     Ok(format!(
         "database {database} moves to {} at {}; `larder cluster status` shows the progress\n",
         node.id, node.address

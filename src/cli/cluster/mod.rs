@@ -18,7 +18,7 @@ use crate::base::text::{counted, counted_with_verb};
 use crate::cli::args::ServerFlags;
 use crate::cli::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
 use crate::cli::health::{HealthReport, Output};
-use crate::cli::target::{NotLarder, with_address};
+use crate::cli::target::{NotLarder, with_address, with_force_flag};
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use anyhow::{Context, anyhow, bail};
@@ -29,9 +29,8 @@ use std::time::Duration;
 /// Interval of status queries in `wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-const RECOVERY_NEEDS_FORCE: &str = "a recovery drops the nodes that this one cannot reach, and the keys that only they \
-    have; if those nodes still run elsewhere, there will be two clusters. Start them again if you can, or else repeat \
-    this command with --force";
+/// Longest wait for the outcome of a change. A recovery first waits for two leases, each of up to a minute.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A subcommand and its arguments. The comments on variants and fields are the help texts.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -50,7 +49,7 @@ pub enum ClusterTask {
         server: ServerFlags,
         /// Node name, id, unique prefix of the id, or host:port
         node: String,
-        /// Drain the node even if some of its keys do not fit into the others
+        /// Drain the node even if that loses keys or the quorum
         #[arg(long)]
         force: bool,
     },
@@ -90,7 +89,7 @@ pub enum ClusterTask {
     /// Change parameters at all nodes
     #[command(subcommand, arg_required_else_help = false)]
     Config(ConfigTask),
-    /// Wait until all nodes serve and slots are balanced
+    /// Wait until all nodes serve, and the voters, slots and replicas are in place
     Wait {
         #[command(flatten)]
         server: ServerFlags,
@@ -148,7 +147,7 @@ impl ClusterCommand {
             if text.contains("cluster support disabled") {
                 anyhow!("{text}; `larder status` shows a single server, and `larder cluster demo` starts a cluster")
             } else {
-                anyhow!(with_address(&text, &self.target.endpoint))
+                anyhow!(with_address(&with_force_flag(&text), &self.target.endpoint))
             }
         })
     }
@@ -158,8 +157,7 @@ impl ClusterCommand {
             ClusterTask::Status { json, .. } => return self.status(*json),
             ClusterTask::Drain { node, force, .. } => self.drain(node, *force),
             ClusterTask::Undrain { node, .. } => self.undrain(node.as_deref()),
-            ClusterTask::Recover { force: false, .. } => bail!(RECOVERY_NEEDS_FORCE),
-            ClusterTask::Recover { .. } => self.recover(),
+            ClusterTask::Recover { force, .. } => self.recover(*force),
             ClusterTask::Replicas { count, .. } => self.set_replicas(*count),
             ClusterTask::MoveDatabase { database, node, .. } => {
                 databases::move_to(&self.node()?, *database, node)
@@ -210,38 +208,33 @@ impl ClusterCommand {
         let report = ClusterReport::collect(&target)?;
         let node = find_node(&report, node)?;
         let NodeEntry { id, address, .. } = node;
-        if !force
-            && !node.is_absent
-            && let Some(shortfall) = report.shortfall(node)
-        {
-            bail!("{id} at {address} was not drained: {shortfall}, or use --force");
-        }
-        ServerConnection::open(&target)?.call(&["CLUSTER", "DRAIN", id])?;
+        let force = force.then_some("FORCE");
+        change(&target, &Vec::from_iter(["CLUSTER", "DRAIN", id].into_iter().chain(force)))?;
         let effect = if node.is_absent { "is down, and the cluster forgets it" } else { "is draining" };
         Ok(format!("{id} at {address} {effect}; `larder cluster status` shows the progress\n"))
     }
 
     fn undrain(&self, node: Option<&str>) -> anyhow::Result<String> {
         let target = self.node()?;
-        let mut connection = ServerConnection::open(&target)?;
         let id = match node {
             // The other nodes no longer list a node that has left, so ask the node itself.
-            None => connection.call_text(&["CLUSTER", "MYID"])?,
+            None => ServerConnection::open(&target)?.call_text(&["CLUSTER", "MYID"])?,
             Some(node) => find_node(&ClusterReport::collect(&target)?, node)?.id.clone(),
         };
-        connection.call(&["CLUSTER", "UNDRAIN", &id])?;
+        change(&target, &["CLUSTER", "UNDRAIN", &id])?;
         Ok(format!("{id} is no longer draining; `larder cluster status` shows the progress\n"))
     }
 
-    fn recover(&self) -> anyhow::Result<String> {
-        ServerConnection::open(&self.node()?)?.call(&["CLUSTER", "RECOVER", "FORCE"])?;
+    fn recover(&self, force: bool) -> anyhow::Result<String> {
+        let force = force.then_some("FORCE");
+        change(&self.node()?, &Vec::from_iter(["CLUSTER", "RECOVER"].into_iter().chain(force)))?;
         Ok(String::from(
             "recovering the cluster from this node's slot table; `larder cluster status` shows the progress\n",
         ))
     }
 
     fn set_replicas(&self, count: u64) -> anyhow::Result<String> {
-        ServerConnection::open(&self.node()?)?.call(&["CLUSTER", "SET-REPLICAS", &count.to_string()])?;
+        change(&self.node()?, &["CLUSTER", "SET-REPLICAS", &count.to_string()])?;
         let replicas = counted(count, "replica");
         Ok(format!("each slot will have {replicas}; `larder cluster status` shows the progress\n"))
     }
@@ -268,6 +261,13 @@ impl ClusterCommand {
             thread::sleep(POLL_INTERVAL);
         }
     }
+}
+
+/// Sends a command that changes the cluster, and waits for its outcome.
+fn change(target: &ServerTarget, words: &[&str]) -> anyhow::Result<()> {
+    let mut connection = ServerConnection::open(target)?;
+    connection.limit_reads(CHANGE_TIMEOUT.max(target.timeout))?;
+    connection.call(words).map(drop)
 }
 
 /// Finds a node by name with or without its port, by id, by a unique prefix of an id, or by address.

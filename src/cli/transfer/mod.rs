@@ -38,7 +38,7 @@ pub enum Transfer {
     ImportFile(PathBuf),
     ImportLive(LiveImport),
     Export(ExportArgs),
-    Upgrade,
+    Upgrade { force: bool },
 }
 
 /// The arguments of an import from a running server.
@@ -128,7 +128,7 @@ impl Transfer {
             Self::ImportFile(path) => return import::from_file(path, server, report),
             Self::ImportLive(import) => return import.run(server, report),
             Self::Export(args) => export::run(server, args, report)?,
-            Self::Upgrade => upgrade::run(server, report)?,
+            Self::Upgrade { force } => upgrade::run(server, *force, report)?,
         };
         Ok(Output { text, exit_code: 0 })
     }

@@ -8,7 +8,7 @@ use anyhow::bail;
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::base::text::counted;
-use crate::cli::target::require_larder;
+use crate::cli::target::{require_larder, with_address, with_force_flag};
 use crate::client::connection::{Fields, ServerConnection};
 use crate::client::endpoint::ServerTarget;
 
@@ -18,14 +18,14 @@ const SILENCE_MAX_MS: u64 = 600_000;
 /// Longest time in which its port may be closed.
 const CLOSED_MAX_MS: u64 = 60_000;
 
-pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
+pub(super) fn run(server: &ServerTarget, force: bool, report: Report<'_>) -> anyhow::Result<String> {
     let info = |link: &mut ServerConnection| link.call_fields(&["INFO", "server", "persistence"]);
     let field = |fields: &Fields, name: &str| fields.get(name).cloned().unwrap_or_default();
     require_larder(server)?;
     let mut link = ServerConnection::open(server)?;
     let clock = Clock::system();
     let old_id = field(&info(&mut link)?, "run_id");
-    link.call(&["UPGRADE"])?;
+    link.call(&Vec::from_iter(["UPGRADE"].into_iter().chain(force.then_some("FORCE"))))?;
     let patient = ServerTarget { timeout: Duration::from_millis(SILENCE_MAX_MS), ..server.clone() };
     let mut timer = ProgressTimer::new(clock.wall_ms());
     let mut answered_ms = clock.wall_ms();
@@ -45,7 +45,7 @@ pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<S
         };
         answered_ms = clock.wall_ms();
         if let Some(reason) = fields.get("upgrade_error") {
-            bail!("no upgrade: {reason}");
+            bail!("no upgrade: {}", with_address(&with_force_flag(reason), &server.endpoint));
         }
         if let Some(plan) = fields.get("upgrade_plan").filter(|_| !has_plan) {
             has_plan = true;

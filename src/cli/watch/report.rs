@@ -23,6 +23,7 @@ pub fn health(overview: &Overview) -> HealthReport {
         address: node.address.clone(),
         state: node.condition.name().to_owned(),
         down_since_ms: node.down_since_ms,
+        shortfall: None,
     };
     HealthReport {
         health: Health {

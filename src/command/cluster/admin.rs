@@ -1,43 +1,59 @@
 //! Subcommands that change the cluster. DRAIN, UNDRAIN, RECOVER and SET-REPLICAS pass a request to the node's
-//! tasks and reply once it is accepted. CLUSTER INFO and the log show the outcome. Subcommands that assign slots by
-//! hand return an error.
+//! tasks, and reply when the cluster has agreed on it or it has failed. Subcommands that assign slots by hand return an
+//! error.
 
 use super::specs::UNSUPPORTED;
 use super::state::unknown_node;
 use super::{is_leased, my_id, require_cluster};
 use crate::base::limits::REPLICAS_MAX;
 use crate::base::num::parse_i64;
+use crate::cluster::forecast::Step;
 use crate::cluster::id::NodeId;
 use crate::command::admin::introspect;
 use crate::command::core::context::Cx;
-use crate::hub::cluster::{AdminError, AdminRequest};
+use crate::command::core::session::Proposal;
+use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 
-/// Reply to CLUSTER RECOVER without FORCE.
-const UNCONFIRMED: &str = "CLUSTER RECOVER discards the data of the lost voters; \
-    if most voters are lost for good, use CLUSTER RECOVER FORCE";
-
 pub(super) fn drain(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let node = other_node(cx, args, "cluster|drain")?;
-    submit(cx, AdminRequest::Drain(node))
+    submit(cx, |cx| {
+        let is_forced = args.len() > 2 && args[args.len() - 1].eq_ignore_ascii_case(b"force");
+        let names = args.len() - 2 - usize::from(is_forced);
+        if names > 1 {
+            return Err(Error::wrong_arity("cluster|drain"));
+        }
+        let node = other_node(cx, args.get(2).filter(|_| names == 1))?;
+        let view = cx.hub.cluster.router.view();
+        let id = node.unwrap_or_else(|| my_id(cx.hub, &view));
+        // Without a successor the request fails, and FORCE would not help.
+        if !is_forced
+            && view.table.has_successor_for(id)
+            && let Some(obstacle) = cx.hub.forecast(Step::Drain(id))
+        {
+            let reason = obstacle.reason;
+            return Err(Error::err(format_args!("no drain: {reason}, or use CLUSTER DRAIN {id} FORCE")));
+        }
+        Ok(AdminRequest::Drain(node))
+    })
 }
 
 pub(super) fn undrain(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let node = other_node(cx, args, "cluster|undrain")?;
-    if node.is_none() && cx.hub.shutdown_signal.requested().is_some() {
-        return Err(Error::err("the server is shutting down; use SHUTDOWN ABORT"));
-    }
-    submit(cx, AdminRequest::Undrain(node))
+    submit(cx, |cx| {
+        if args.len() > 3 {
+            return Err(Error::wrong_arity("cluster|undrain"));
+        }
+        let node = other_node(cx, args.get(2))?;
+        if node.is_none() && cx.hub.shutdown_signal.requested().is_some() {
+            return Err(Error::err("the server is shutting down; use SHUTDOWN ABORT"));
+        }
+        Ok(AdminRequest::Undrain(node))
+    })
 }
 
-/// Returns the member that the optional argument names, or `None` for this node.
-fn other_node(cx: &Cx<'_>, args: Args<'_>, command: &'static str) -> Result<Option<NodeId>, Error> {
-    require_cluster(cx)?;
-    let Some(text) = args.get(2) else { return Ok(None) };
-    if args.len() > 3 {
-        return Err(Error::wrong_arity(command));
-    }
+/// Returns the member that an optional argument names, or `None` for this node.
+fn other_node(cx: &Cx<'_>, text: Option<&[u8]>) -> Result<Option<NodeId>, Error> {
+    let Some(text) = text else { return Ok(None) };
     let view = cx.hub.cluster.router.view();
     let me = my_id(cx.hub, &view);
     let id = NodeId::parse(text).filter(|id| *id == me || view.table.member(*id).is_some());
@@ -46,38 +62,66 @@ fn other_node(cx: &Cx<'_>, args: Args<'_>, command: &'static str) -> Result<Opti
 }
 
 pub(super) fn recover(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    require_cluster(cx)?;
-    match args.get(2) {
-        None => return Err(Error::err(UNCONFIRMED)),
-        Some(word) if args.len() == 3 && word.eq_ignore_ascii_case(b"force") => {}
-        Some(_) => return Err(Error::Syntax),
-    }
-    // A valid lease proves that a leader granted it moments ago.
-    if is_leased(cx) {
-        return Err(Error::err(AdminError::HasLeader));
-    }
-    submit(cx, AdminRequest::Recover)
+    submit(cx, |cx| {
+        if args.len() > 3 || args.get(2).is_some_and(|word| !word.eq_ignore_ascii_case(b"force")) {
+            return Err(Error::Syntax);
+        }
+        // A valid lease proves that a leader granted it moments ago.
+        if is_leased(cx) {
+            return Err(Error::err(AdminError::HasLeader));
+        }
+        if args.len() == 3 {
+            return Ok(AdminRequest::Recover);
+        }
+        // No forecast can tell whether the other nodes are dead, so a recovery always needs FORCE.
+        let loss = cx.hub.forecast(Step::Recover).map(|obstacle| obstacle.reason);
+        Err(Error::err(format_args!(
+            "a recovery drops the nodes that this one cannot reach: {}. If those nodes still run elsewhere, there will \
+             be two clusters; start them again if you can, or use CLUSTER RECOVER FORCE",
+            loss.as_deref().unwrap_or("each slot has a copy on a node that stays")
+        )))
+    })
 }
 
 pub(super) fn set_replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    require_cluster(cx)?;
-    let replicas = parse_i64(&args[2]).and_then(|replicas| u8::try_from(replicas).ok());
-    match replicas.filter(|replicas| usize::from(*replicas) <= REPLICAS_MAX) {
-        Some(replicas) => submit(cx, AdminRequest::SetReplicas(replicas)),
-        None => Err(Error::err(format_args!(
-            "the number of replicas must be an integer from 0 to {REPLICAS_MAX}"
-        ))),
-    }
+    submit(cx, |_| {
+        let replicas = parse_i64(&args[2]).and_then(|replicas| u8::try_from(replicas).ok());
+        match replicas.filter(|replicas| usize::from(*replicas) <= REPLICAS_MAX) {
+            Some(replicas) => Ok(AdminRequest::SetReplicas(replicas)),
+            None => Err(Error::err(format_args!(
+                "the number of replicas must be an integer from 0 to {REPLICAS_MAX}"
+            ))),
+        }
+    })
 }
 
-/// Passes a request to the node's tasks. A command cannot wait, so it reports an error only if one is
-/// available at once.
-pub(super) fn submit(cx: &mut Cx<'_>, request: AdminRequest) -> Result<(), Error> {
-    let mut outcome = cx.hub.cluster.request(request).map_err(Error::err)?;
-    if let Ok(Err(error)) = outcome.try_recv() {
-        return Err(Error::err(error));
+/// Passes the request that `plan` returns to the node's tasks. The command is repeated until it has the outcome, but
+/// `plan` runs only once, because the request changes what it checks.
+pub(super) fn submit(
+    cx: &mut Cx<'_>,
+    plan: impl FnOnce(&Cx<'_>) -> Result<AdminRequest, Error>,
+) -> Result<(), Error> {
+    require_cluster(cx)?;
+    if cx.data.keeps_locks {
+        return Err(Error::err("a cluster cannot change inside a transaction"));
     }
-    cx.reply.ok();
+    let mut proposal = match cx.session.login.proposal.take() {
+        Some(proposal) => proposal,
+        None => {
+            let outcome = AdminOutcome(cx.hub.cluster.request(plan(cx)?).map_err(Error::err)?);
+            Box::new(Proposal { outcome, entries: 0, command: cx.command.id, is_audited: false })
+        }
+    };
+    match proposal.outcome.poll() {
+        Some(outcome) => {
+            outcome.map_err(Error::err)?;
+            cx.reply.ok();
+        }
+        None => {
+            cx.session.login.proposal = Some(proposal);
+            cx.must_retry = true;
+        }
+    }
     Ok(())
 }
 

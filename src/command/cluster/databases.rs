@@ -41,7 +41,10 @@ pub(super) fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 pub(super) fn move_to(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    require_cluster(cx)?;
+    submit(cx, |cx| plan_move(cx, args))
+}
+
+fn plan_move(cx: &Cx<'_>, args: Args<'_>) -> Result<AdminRequest, Error> {
     let database = parse_i64(&args[2]).and_then(|database| usize::try_from(database).ok());
     let slot = database
         .and_then(Slot::of_database)
@@ -52,5 +55,5 @@ pub(super) fn move_to(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if !member.accepts_slots() {
         return Err(Error::err(ChangeError::NoTarget));
     }
-    submit(cx, AdminRequest::MoveDatabase { slot, to: member.id })
+    Ok(AdminRequest::MoveDatabase { slot, to: member.id })
 }

@@ -171,7 +171,7 @@ pub const SUBCOMMANDS: &[Spec] = &[
         -2,
         "Starts to move all slots off a node (by default this one), which then leaves the cluster.",
     )
-    .args(&[Arg::string("node-id").optional()])
+    .args(&[Arg::string("node-id").optional(), Arg::flag("force", "FORCE").optional()])
     .reply(Shape::Ok)
     .finish(),
     own_spec(

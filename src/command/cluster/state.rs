@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::topology::{digest, epoch_of, is_fully_assigned, replica_lines, unreachable_members};
 use super::{is_leased, my_id as id_of, require_cluster};
 use crate::base::slot::SLOT_COUNT;
-use crate::cluster::forecast::{SlotCounts, free_bytes};
+use crate::cluster::forecast::{SlotCounts, Step};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
@@ -105,7 +105,10 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_slots_copied", slots.copied);
     lines.field("cluster_slots_under_replicated", table.under_replicated());
     lines.field("cluster_replica_lag_ms", status.replica_lag_ms);
-    lines.field("cluster_drain_free_bytes", free_bytes(&status.drain_targets));
+    let situation = status.situation(table);
+    lines.field("cluster_drain_free_bytes", situation.drain_free_bytes(status.node_id));
+    let unfinished = situation.forecast(Step::Proceed(None));
+    lines.field("cluster_unfinished_work", unfinished.map(|obstacle| obstacle.reason).unwrap_or_default());
     lines.field(
         "cluster_rebalance_eta_ms",
         rebalance_eta_ms(cx, view).map_or_else(String::new, |ms| ms.to_string()),

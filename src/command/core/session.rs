@@ -123,7 +123,7 @@ pub struct SnapshotSession {
     pub awaited_ticket: Option<u64>,
 }
 
-/// A change of agreed settings for which a command waits.
+/// A change of the cluster or of its agreed settings, for which a command waits.
 #[derive(Debug)]
 pub struct Proposal {
     pub outcome: AdminOutcome,

@@ -4,11 +4,12 @@
 //! empty.
 
 pub mod counters;
+mod forecast;
 pub mod links;
 pub mod outages;
 pub mod sentinel;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -18,7 +19,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::base::limits::ADMIN_REQUESTS_MAX;
 use crate::base::lock::{Mutex, RwLock};
 use crate::base::slot::Slot;
-use crate::cluster::forecast::NodeMemory;
+use crate::cluster::forecast::{Awaited, NodeMemory, NodeSize};
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::cluster::routing::{RoutingView, SlotRouter};
 use crate::cluster::slot_set::SlotSet;
@@ -93,30 +94,6 @@ pub struct PeerConnectionStatus {
     pub allocated_bytes: u64,
 }
 
-/// The thing that a new process lacks to be ready. As text, it is the reason in `/readyz`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Awaited {
-    Slots,
-    Replicas,
-}
-
-impl Awaited {
-    /// The end of a sentence that begins with "It waits for".
-    pub fn subject(self) -> &'static str {
-        match self {
-            Self::Slots => "its share of the slots",
-            Self::Replicas => "the replicas of all slots",
-        }
-    }
-}
-
-impl fmt::Display for Awaited {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = if *self == Self::Slots { "receiving" } else { "waiting for" };
-        write!(f, "{verb} {}", self.subject())
-    }
-}
-
 /// Status of this node. Its tasks always replace it as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
@@ -130,11 +107,13 @@ pub struct NodeStatus {
     pub reason: String,
     pub leader: Option<NodeId>,
     pub voters: Vec<NodeId>,
+    /// A change of the voters has begun, and is not committed yet.
+    pub are_voters_changing: bool,
     pub term: u64,
     /// Without this node.
     pub peers: Vec<PeerStatus>,
-    /// Memory of the nodes that would receive this node's slots if it drained.
-    pub drain_targets: Vec<NodeMemory>,
+    /// The announced size of each node that gossip knows, this one included.
+    pub sizes: BTreeMap<NodeId, NodeSize>,
     pub connections: Vec<PeerConnectionStatus>,
     /// The reason why the node is not ready although it may serve.
     pub awaited: Option<Awaited>,

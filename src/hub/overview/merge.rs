@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::text::counted;
+use crate::cluster::forecast::Obstacle;
 use crate::cluster::health::{Health, Verdict};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::SlotTable;
@@ -30,6 +30,8 @@ pub struct OwnView<'a> {
     /// `None` for a single server.
     pub table: Option<&'a SlotTable>,
     pub leader: Option<NodeId>,
+    /// The forecast for the stop of any node.
+    pub stop_obstacle: Option<Obstacle>,
     /// Unix time.
     pub now_ms: u64,
 }
@@ -100,7 +102,7 @@ impl Reports {
         if overview.advice.curve.is_empty() {
             overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
         }
-        overview.stop_obstacle = stop_obstacle(&overview, view.table);
+        overview.stop_obstacle = stop_obstacle(&overview, view.stop_obstacle);
         overview
     }
 }
@@ -173,17 +175,10 @@ fn merge_prefixes(reports: &[&Report]) -> Vec<PrefixRow> {
     main_prefixes(sums.into_values().collect())
 }
 
-/// The reason why no node should be stopped now, if there is one.
-fn stop_obstacle(overview: &Overview, table: Option<&SlotTable>) -> Option<String> {
+/// The reason why no node should be stopped now, if there is one. The forecast does not know the reports of the nodes.
+fn stop_obstacle(overview: &Overview, forecast: Option<Obstacle>) -> Option<String> {
     if overview.health != Verdict::Ok {
         return Some(overview.reason.clone());
-    }
-    if overview.nodes.len() < 2 {
-        return Some("no other node can serve the keys".to_owned());
-    }
-    // A node without `dir` migrates its slots before it stops.
-    if table.is_some_and(|table| table.replicas == 0 && table.members.iter().any(|member| member.has_dir)) {
-        return Some("without replicas, the slots of a node are not served while it restarts".to_owned());
     }
     if let Some(node) = overview.nodes.iter().find(|node| !node.waits_for.is_empty()) {
         return Some(format!("{} waits for {}", node.name, node.waits_for));
@@ -191,9 +186,7 @@ fn stop_obstacle(overview: &Overview, table: Option<&SlotTable>) -> Option<Strin
     if let Some(node) = overview.nodes.iter().find(|node| node.condition != Condition::Up) {
         return Some(format!("{} is {}", node.name, node.condition.name()));
     }
-    let moving = overview.slots.iter().filter(|run| run.target.is_some());
-    let slots: u64 = moving.map(|run| u64::from(run.end - run.start) + 1).sum();
-    (slots > 0).then(|| format!("a migration of {} is in progress", counted(slots, "slot")))
+    forecast.map(|obstacle| obstacle.reason)
 }
 
 impl Overview {

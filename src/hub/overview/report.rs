@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::text::printable;
 use crate::base::version;
+use crate::cluster::forecast::Awaited;
 use crate::cluster::health::Health;
 use crate::cluster::id::NodeId;
 use crate::hub::Hub;
 use crate::hub::clients::flag;
-use crate::hub::cluster::{Awaited, NodeState};
+use crate::hub::cluster::NodeState;
 use crate::hub::events::Event;
 use crate::hub::overview::checks::Setup;
 use crate::hub::overview::history::History;

@@ -29,8 +29,7 @@ pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingA
                 AdminRequest::MoveDatabase { slot, to } => databases::move_to(&node, slot, to).await,
                 AdminRequest::SetSettings(changes) => set_settings(&node, &changes).await,
             };
-            // A command does not wait for the outcome. The log and CLUSTER INFO report a failure in its
-            // place.
+            // If the client has not waited for the outcome, the log and CLUSTER INFO report a failure.
             if let Err(Err(error)) = outcome.send(result) {
                 node.local().set_status_reason(format!("{request} failed: {error}"));
                 tracing::warn!("{request} failed: {error}");

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::limits::GOSSIP_FULL_NODES;
-use crate::cluster::forecast::NodeMemory;
+use crate::cluster::forecast::{Awaited, NodeSize, Obstacle, Step};
 use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableVersion};
-use crate::hub::cluster::{Awaited, NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
+use crate::cluster::slot_table::{MembershipState, TableVersion};
+use crate::hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use crate::peer::control::bootstrap::no_leader_reason;
 use crate::peer::gossip::membership::MembershipView;
+use crate::peer::gossip::metadata::PeerMetadata;
 use crate::peer::node::Node;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::RaftStatus;
@@ -25,7 +26,7 @@ use crate::peer::transport::peer_error::PeerError;
 
 /// Longest time between two updates of the status.
 const PERIOD_MS: u64 = tick::TICK_MS;
-/// Time without progress after which missing slots and replicas no longer keep a node unready: the cluster may be full.
+/// Time without progress after which unfinished work no longer keeps a node unready: the cluster may be full.
 const STALL_MS: u64 = 30_000;
 /// Minimum time between two announcements of this node's memory.
 const MEMORY_PERIOD_MS: u64 = 1_000;
@@ -34,10 +35,10 @@ const MEMORY_PERIOD_MS: u64 = 1_000;
 pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
     let mut memory_at_ns = 0;
-    let mut first_share = FirstShare::default();
+    let mut readiness = Readiness::default();
     loop {
         let mut status = node_status(&node, &queues);
-        status.awaited = first_share.awaited(&node, status.state);
+        status.awaited = readiness.awaited(&node, &status);
         if status.state == NodeState::Serving {
             // The reason is outdated, and must not explain a later state.
             node.local().set_status_reason(String::new());
@@ -58,41 +59,45 @@ pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     }
 }
 
-/// Progress of this process towards its first share of the slots, with replicas of all slots.
+/// Progress of this process towards the moment at which a rollout may go on.
 #[derive(Default)]
-struct FirstShare {
+struct Readiness {
     /// It stays true. When a node leaves, all others are about to receive slots, and must not become unready together.
-    is_complete: bool,
-    /// Numbers of the slots that this node lacks and of those that lack replicas, and the time of their last change.
-    missing: [usize; 2],
+    is_reached: bool,
+    /// The forecast and the number of slots that lack replicas, and the time of their last change.
+    progress: (Option<Obstacle>, usize),
     changed_ms: u64,
     /// Progress within the copy of a slot. That of a large database may take longer than `STALL_MS`.
     copy_progress: u64,
 }
 
-impl FirstShare {
+impl Readiness {
     /// The reason why a node that serves is not ready yet.
-    fn awaited(&mut self, node: &Node, state: NodeState) -> Option<Awaited> {
-        if self.is_complete {
+    fn awaited(&mut self, node: &Node, status: &NodeStatus) -> Option<Awaited> {
+        if self.is_reached {
             return None;
         }
         let table = node.ownership().table();
-        let missing = [table.slots_due_to(node.id()).len(), table.under_replicated()];
+        let situation = status.situation(&table);
+        let obstacle = situation.forecast(Step::Proceed(Some(node.id())));
+        let awaited = obstacle.as_ref().and_then(|obstacle| obstacle.awaited);
+        let progress = (obstacle, table.under_replicated());
         let copy_progress = node.receiver().copy_progress();
         let is_copying = std::mem::replace(&mut self.copy_progress, copy_progress) < copy_progress;
-        if state != NodeState::Serving || !table.is_placed() || missing != self.missing || is_copying {
-            self.missing = missing;
+        let serves = status.state == NodeState::Serving && table.is_placed();
+        if !serves || progress != self.progress || is_copying {
+            self.progress = progress;
             self.changed_ms = node.now_ms();
         }
         let is_stalled =
             node.now_ms() >= self.changed_ms + STALL_MS + node.hub().config.load().cluster_join_delay * 1_000;
-        self.is_complete =
-            state == NodeState::Serving && table.is_placed() && (missing == [0, 0] || is_stalled);
-        match missing {
-            _ if self.is_complete => None,
-            [0, lacking] if lacking > 0 => Some(Awaited::Replicas),
-            _ => Some(Awaited::Slots),
-        }
+        // Without this node's vote, the next step of a rollout could end the quorum, so that wait has no limit. It
+        // has one for the nodes that vote, so some nodes always become ready.
+        let voters: Vec<NodeId> = situation.working_voters().map(|voter| voter.id).collect();
+        let owes_vote =
+            awaited == Some(Awaited::Voters) && !voters.is_empty() && !voters.contains(&node.id());
+        self.is_reached = serves && (awaited.is_none() || is_stalled && !owes_vote);
+        (!self.is_reached).then(|| awaited.unwrap_or(Awaited::Slots))
     }
 }
 
@@ -169,9 +174,10 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         reason: status_reason(node, state, &raft, &view),
         leader: known_leader(node, &raft),
         voters: known_voters(node, &raft),
+        are_voters_changing: is_voter(node, &raft) && (raft.is_joint || raft.is_leaving_joint),
         term: raft.term.0,
         peers: peers.collect(),
-        drain_targets: drain_targets(node.id(), &table, &view),
+        sizes: view.peers.values().map(|peer| (peer.id, announced_size(peer))).collect(),
         connections,
         reachable,
         replica_lag_ms: node.streams().lag_ns() / 1_000_000,
@@ -181,11 +187,8 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
     }
 }
 
-/// Memory of the members that would receive the slots of `leaving`.
-fn drain_targets(leaving: NodeId, table: &SlotTable, view: &MembershipView) -> Vec<NodeMemory> {
-    let is_target = |member: &&Member| member.id != leaving && member.accepts_slots();
-    let targets = table.members.iter().filter(is_target).filter_map(|member| view.peers.get(&member.id));
-    targets.filter(|peer| peer.alive).map(|peer| peer.metadata.memory).collect()
+fn announced_size(peer: &PeerMetadata) -> NodeSize {
+    NodeSize { memory: peer.metadata.memory, key_count: peer.metadata.key_count }
 }
 
 fn known_leader(node: &Arc<Node>, raft: &RaftStatus) -> Option<NodeId> {
@@ -194,10 +197,14 @@ fn known_leader(node: &Arc<Node>, raft: &RaftStatus) -> Option<NodeId> {
 
 /// A voter that was removed while it was unreachable never receives that entry of the log. So the voters
 /// that the leader names with each lease take precedence if they exclude this node.
-fn known_voters(node: &Arc<Node>, raft: &RaftStatus) -> Vec<NodeId> {
+fn is_voter(node: &Arc<Node>, raft: &RaftStatus) -> bool {
     let named = node.tables().leader_hint().voters();
     let is_removed = !named.is_empty() && !named.contains(&node.id()) && raft.leader != Some(node.id());
-    if raft.is_voter && !is_removed { raft.voters.clone() } else { named }
+    raft.is_voter && !is_removed
+}
+
+fn known_voters(node: &Arc<Node>, raft: &RaftStatus) -> Vec<NodeId> {
+    if is_voter(node, raft) { raft.voters.clone() } else { node.tables().leader_hint().voters() }
 }
 
 /// The reason that the node does not serve, and a failure of Raft, which does not keep it from serving.

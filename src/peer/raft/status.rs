@@ -43,6 +43,8 @@ pub struct RaftStatus {
     pub learners: Vec<NodeId>,
     /// Voters are being replaced. A commit then needs a majority of the old voters and one of the new voters.
     pub is_joint: bool,
+    /// This node does not know yet that the present voters are committed, so the former ones may still be needed.
+    pub is_leaving_joint: bool,
     /// Index of the last entry applied on this node.
     pub applied_index: u64,
     /// Reason that this node cannot vote: Raft has stopped, or its state file cannot be written at present.
@@ -165,6 +167,7 @@ fn summarize(
         voters: voters.into_iter().collect(),
         learners,
         is_joint: metrics.membership_config.get_joint_config().len() > 1,
+        is_leaving_joint: metrics.committed_membership_config.get_joint_config().len() > 1,
         applied_index: metrics.last_applied.map_or(0, |applied| applied.index),
         failure,
     }

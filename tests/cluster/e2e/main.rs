@@ -5,6 +5,7 @@ mod clock_skew;
 mod crashes_during_migration;
 mod demo;
 mod events;
+mod forecasts;
 mod gateway;
 mod health;
 mod large_slots;

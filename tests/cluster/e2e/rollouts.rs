@@ -77,6 +77,10 @@ fn a_drain_says_what_will_not_fit() {
     fill(1_500..6_000);
     cluster.wait("the status says what will not fit", || status().contains(NO_ROOM));
 
+    let shortfall = format!("health_shortfall_{}", cluster.id(0));
+    cluster.wait("the forecast has the first node", || {
+        cluster.connect(1).line("INFO health").text().contains(&shortfall)
+    });
     let first = cluster.address(0).to_string();
     let refused = larder(&cluster, 1, &["drain", &first]);
     assert!(!refused.status.success() && refused.stderr.contains(NO_ROOM), "{}", refused.all());

@@ -3,7 +3,7 @@
 use larder::app::metrics_endpoint;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::{SlotTable, TableChange};
-use larder::hub::cluster::{AdminRequest, NodeState, PeerStatus};
+use larder::hub::cluster::{AdminError, AdminRequest, NodeState, PeerStatus};
 use larder::hub::shutdown_signal::ShutdownMode;
 use larder::server::net::http::NotReady;
 use std::process::{Command, Output};
@@ -158,33 +158,48 @@ fn status_works_while_a_node_does_not_answer() {
 #[test]
 fn drain_and_undrain_send_the_id_of_the_node() {
     let (nodes, _) = cluster(2);
-    let mut wishes = nodes[0].hub.cluster.take_requests().expect("the test is the only receiver");
+    let wishes = nodes[0].answer_requests(Ok(()));
     let other = nodes[1].id.to_string();
     for name in [other.clone(), other[..6].to_owned(), nodes[1].address.to_string()] {
         let said = printed(&larder(&nodes[0], &["drain", &name]));
         assert!(said.starts_with(&other), "{said}");
-        assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::Drain(Some(nodes[1].id)));
+        assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Drain(Some(nodes[1].id)));
         let said = printed(&larder(&nodes[0], &["undrain", &name]));
         assert!(said.starts_with(&other), "{said}");
-        assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::Undrain(Some(nodes[1].id)));
+        assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Undrain(Some(nodes[1].id)));
     }
     printed(&larder(&nodes[0], &["undrain"]));
-    assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::Undrain(None));
+    assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Undrain(None));
     assert!(refused(&larder(&nodes[0], &["drain", "nosuch"])).contains("unknown node 'nosuch'"));
     printed(&larder(&nodes[0], &["replicas", "1"]));
-    assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::SetReplicas(1));
+    assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::SetReplicas(1));
+}
+
+#[test]
+fn a_change_that_fails_is_no_success() {
+    let (nodes, _) = cluster(2);
+    let _requests = nodes[0].answer_requests(Err(AdminError::NoLeader));
+    let other = nodes[1].id.to_string();
+    let fails = |words: &[&str]| {
+        assert!(refused(&larder(&nodes[0], words)).contains("no leader responded"), "{words:?}");
+    };
+    for words in [&["drain", &other][..], &["undrain"], &["replicas", "1"], &["move-database", "1", &other]] {
+        fails(words);
+    }
+    nodes[0].hub.cluster.router.end_lease();
+    fails(&["recover", "--force"]);
 }
 
 #[test]
 fn recover_asks_for_confirmation() {
     let (nodes, _) = cluster(2);
-    let mut wishes = nodes[0].hub.cluster.take_requests().expect("the test is the only receiver");
+    let wishes = nodes[0].answer_requests(Ok(()));
     nodes[0].hub.cluster.router.end_lease();
     let output = larder(&nodes[0], &["recover"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("--force"), "{output:?}");
     assert!(!output.status.success() && wishes.try_recv().is_err());
     printed(&larder(&nodes[0], &["recover", "--force"]));
-    assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::Recover);
+    assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Recover);
 }
 
 #[test]

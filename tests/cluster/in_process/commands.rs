@@ -402,34 +402,39 @@ fn active_migrations_are_listed_with_their_progress() {
 #[test]
 fn drain_and_undrain_reach_the_cluster_task() {
     let (nodes, _) = cluster(2);
-    let mut wishes = nodes[0].hub.cluster.take_requests().expect("the test is the only receiver");
+    let wishes = nodes[0].answer_requests(Ok(()));
     let mut client = nodes[0].connect(false);
     client.check(&format!("CLUSTER DRAIN {}", id(9)), &format!("-ERR Unknown node {}", id(9)));
     for (line, expected) in [
         ("CLUSTER DRAIN".to_owned(), AdminRequest::Drain(None)),
         (format!("CLUSTER DRAIN {}", id(0)), AdminRequest::Drain(None)),
         (format!("CLUSTER DRAIN {}", id(1)), AdminRequest::Drain(Some(id(1)))),
+        ("CLUSTER DRAIN FORCE".to_owned(), AdminRequest::Drain(None)),
+        (format!("CLUSTER DRAIN {} force", id(1)), AdminRequest::Drain(Some(id(1)))),
         ("CLUSTER UNDRAIN".to_owned(), AdminRequest::Undrain(None)),
         (format!("CLUSTER UNDRAIN {}", id(1)), AdminRequest::Undrain(Some(id(1)))),
         ("CLUSTER SET-REPLICAS 2".to_owned(), AdminRequest::SetReplicas(2)),
     ] {
         client.check(&line, "OK");
-        let (wish, _) = wishes.try_recv().expect("a request");
+        let wish = wishes.try_recv().expect("a request");
         assert_eq!(wish, expected, "{line}");
     }
     for count in ["4", "-1", "x"] {
         let error = "-ERR the number of replicas must be an integer from 0 to 3";
         client.check(&format!("CLUSTER SET-REPLICAS {count}"), error);
     }
-    drop(wishes);
-    assert!(client.line("CLUSTER DRAIN").is_error(), "no task receives the request");
+    client.check("CLUSTER DRAIN a b", "-ERR wrong number of arguments for 'cluster|drain' command");
+    client.check_all("MULTI => OK\nCLUSTER DRAIN => QUEUED");
+    assert!(client.line("EXEC").to_string().contains("cannot change inside a transaction"));
+    drop(nodes[1].hub.cluster.take_requests());
+    assert!(nodes[1].connect(false).line("CLUSTER DRAIN").is_error(), "no task receives the request");
 }
 
 /// A refusal must be immediate: an operator does not see a failure that happens seconds later.
 #[test]
 fn recover_is_refused_while_a_leader_exists() {
     let (nodes, _) = cluster(2);
-    let mut wishes = nodes[0].hub.cluster.take_requests().expect("the test is the only receiver");
+    let wishes = nodes[0].answer_requests(Ok(()));
     let mut client = nodes[0].connect(false);
     let refused = "-ERR the cluster has a leader, so there is nothing to recover from";
     client.check("CLUSTER RECOVER FORCE", refused);
@@ -438,7 +443,7 @@ fn recover_is_refused_while_a_leader_exists() {
     client.check("CLUSTER RECOVER NOW", "-ERR syntax error");
     assert!(wishes.try_recv().is_err(), "a refused command sends no request to the node");
     client.check("CLUSTER RECOVER FORCE", "OK");
-    assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::Recover);
+    assert_eq!(wishes.try_recv().expect("a request"), AdminRequest::Recover);
 }
 
 /// Every subcommand with valid arguments.

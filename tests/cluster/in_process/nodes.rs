@@ -9,15 +9,17 @@ use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{
     Assignment, ClientAddress, Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange,
 };
+use larder::cluster::voters::voter_count;
 use larder::config::redis::Dialect;
 use larder::config::sources::{self, Setting};
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
-use larder::hub::cluster::{NodeState, NodeStatus, PeerStatus};
+use larder::hub::cluster::{AdminError, AdminRequest, NodeState, NodeStatus, PeerStatus};
 use larder::hub::shutdown_signal::ShutdownMode;
 use larder::server::Server;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
 
 use crate::support::client::Client;
 use crate::support::server::reserve_port;
@@ -67,6 +69,20 @@ impl Node {
         self.set_node_status(table, |_| {});
     }
 
+    /// Stands in for the node's tasks: each request of an operator has this outcome. Returns the requests.
+    pub fn answer_requests(&self, outcome: Result<(), AdminError>) -> mpsc::Receiver<AdminRequest> {
+        let mut pending = self.hub.cluster.take_requests().expect("the test is the only receiver");
+        let (sender, requests) = mpsc::channel();
+        thread::spawn(move || {
+            while let Some((request, reply)) = pending.blocking_recv() {
+                // Both fail only if the test has no interest in them.
+                let _ = sender.send(request);
+                let _ = reply.send(outcome.clone());
+            }
+        });
+        requests
+    }
+
     /// Sets the node's status: serving, led by the first member, in contact with all members, then adjusted
     /// by `change`.
     pub fn set_node_status(&self, table: &SlotTable, change: impl FnOnce(&mut NodeStatus)) {
@@ -77,7 +93,12 @@ impl Node {
             cluster_id: table.cluster,
             state: NodeState::Serving,
             leader: table.members.first().map(|member| member.id),
-            voters: table.members.iter().map(|member| member.id).collect(),
+            voters: table
+                .members
+                .iter()
+                .map(|member| member.id)
+                .take(voter_count(table.members.len()))
+                .collect(),
             term: 3,
             reachable: others.clone().map(|member| member.id).collect(),
             peers: others

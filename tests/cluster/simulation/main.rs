@@ -46,6 +46,7 @@ mod partitions;
 mod process;
 mod publishers;
 mod recovery;
+mod replacements;
 mod replicas;
 mod requests;
 mod restarts;
@@ -542,6 +543,7 @@ const SCRIPTS: &[Script] = &[
     script!(recovery::recovery_fails_while_a_leader_exists, 6),
     script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
     script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
+    script!(replacements::replacements_in_a_row_keep_the_quorum_and_all_keys, 3),
     script!(replicas::no_key_is_lost_with_a_node, 4),
     script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
     script!(replicas::no_key_is_lost_with_a_quick_restart, 4),

@@ -1,6 +1,7 @@
 //! The INFO section with the verdict on this server or its cluster, and a line for each member. INFO shows it on
 //! request, and with `everything`. The gateway port shows it too, although it hides the cluster otherwise.
 
+use crate::cluster::forecast::Shortfall;
 use crate::cluster::slot_table::Member;
 use crate::command::admin::info::{InfoContext, InfoText};
 
@@ -23,7 +24,12 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         // Tools continue there. It is empty before the node has joined.
         text.field("health_client_address", view.table.member(view.node_id).map(address).unwrap_or_default());
     }
+    let status = cx.hub.cluster.status();
+    let situation = status.situation(&view.table);
     for member in &view.table.members {
+        if let Some(Shortfall { keys, bytes }) = situation.shortfall(member.id) {
+            text.field(&format!("health_shortfall_{}", member.id), format_args!("keys={keys},bytes={bytes}"));
+        }
         let state = match member.absence {
             _ if member.is_restarting() => "restarting",
             Some(_) => "down",

@@ -5,7 +5,7 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::core::spec::{CommandGroup, Spec, category};
 use crate::hub::Hub;
-use crate::hub::persistence::{Restriction, SavePace};
+use crate::hub::persistence::{Restriction, SavePace, UpgradeRequest};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -44,12 +44,13 @@ pub const COMMANDS: &[Spec] = &[
         .reply(Shape::Integer)
         .finish(),
     Spec::new("upgrade", upgrade)
-        .arity(1)
+        .arity(-1)
         .flags(ADMIN | NOSCRIPT | NO_MULTI)
         .group(CommandGroup::Server)
         .since("7.4.0")
         .complexity("O(1).")
         .summary("Replaces the running program by the one that is installed now, and keeps the keys. Only in Larder.")
+        .args(&[Arg::flag("force", "FORCE").optional()])
         .reply(Shape::Simple)
         .finish(),
 ];
@@ -107,11 +108,14 @@ fn lastsave(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 /// `upgrade_status` in INFO gets the result of the checks.
-fn upgrade(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+fn upgrade(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if args.len() > 2 || args.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"force")) {
+        return Err(Error::Syntax);
+    }
     if cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
     }
-    cx.hub.persistence.request_upgrade();
+    cx.hub.persistence.request_upgrade(UpgradeRequest { is_forced: args.len() == 2 });
     cx.reply.simple("Upgrade requested");
     Ok(())
 }

@@ -1,9 +1,10 @@
-//! Forecast of a drain: the keys that will not fit into the nodes that receive the slots.
+//! Room for a drain: the keys that will not fit into the nodes that receive the slots.
 
 use std::fmt;
 
+use super::Situation;
 use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::SlotTable;
+use crate::cluster::slot_table::{Member, MembershipState, SlotTable};
 use crate::config::types::human_memory;
 
 /// A shortfall of at most one part in this many of the node's data is not reported. The free space in hash tables and
@@ -25,13 +26,16 @@ pub struct SlotCounts {
 impl SlotCounts {
     /// Counts the slots of a member.
     pub fn of(table: &SlotTable, id: NodeId) -> Self {
-        let owned = table.owned_slots(id).hash_part();
-        let unreplicated = owned.without(&table.slots_with_successor()).len() as u64;
-        Self {
-            owned: owned.len() as u64,
-            unreplicated,
-            copied: table.in_sync_slots(id).hash_part().len() as u64,
+        let copied = table.in_sync_slots(id).hash_part().len() as u64;
+        let mut counts = Self { copied, ..Self::default() };
+        for range in table.owned_ranges(id).filter(|range| !range.is_database()) {
+            let slots = u64::from(range.end - range.start) + 1;
+            counts.owned += slots;
+            if !table.in_sync(range.start).any(Member::accepts_slots) {
+                counts.unreplicated += slots;
+            }
         }
+        counts
     }
 }
 
@@ -72,22 +76,52 @@ impl NodeMemory {
             limit_bytes => limit_bytes.saturating_sub(self.used_bytes),
         }
     }
+}
 
-    /// The keys and memory that a drain must copy, of a node with `keys` in its own slots. The other slots go to
-    /// their replicas.
-    pub fn to_copy(self, keys: u64, slots: SlotCounts) -> (Self, u64) {
-        let part = |whole: u64, of: u64| {
-            (u128::from(whole) * u128::from(slots.unreplicated) / u128::from(of.max(1))) as u64
-        };
-        (
-            Self { used_bytes: part(self.used_bytes, slots.owned + slots.copied), ..self },
-            part(keys, slots.owned),
-        )
+/// The size of a node, as it announces it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeSize {
+    pub memory: NodeMemory,
+    pub key_count: KeyCount,
+}
+
+impl Situation<'_> {
+    /// The data that will not fit into the other nodes if a member drains, together with those that drain already.
+    pub fn shortfall(&self, leaving: NodeId) -> Option<Shortfall> {
+        self.table.member(leaving).filter(|member| self.is_up(member))?;
+        let leaves = |member: &&Member| member.id == leaving || member.state == MembershipState::Draining;
+        let mut copied = NodeMemory::default();
+        let mut keys = 0u64;
+        for member in self.table.members.iter().filter(leaves).filter(|member| self.is_up(member)) {
+            let NodeSize { memory, key_count } = self.sizes.get(&member.id).copied().unwrap_or_default();
+            // Only the slots without a replica are copied.
+            let slots = SlotCounts::of(self.table, member.id);
+            let part = |whole: u64, of: u64| {
+                (u128::from(whole) * u128::from(slots.unreplicated) / u128::from(of.max(1))) as u64
+            };
+            let bytes = part(memory.used_bytes, slots.owned + slots.copied);
+            copied.used_bytes = copied.used_bytes.saturating_add(bytes);
+            keys = keys.saturating_add(part(key_count.keys, slots.owned));
+        }
+        Shortfall::forecast(copied, keys, &Vec::from_iter(self.drain_targets(leaving)))
+    }
+
+    /// Free memory of the nodes that would receive the slots of a member.
+    pub fn drain_free_bytes(&self, leaving: NodeId) -> u64 {
+        free_bytes(&Vec::from_iter(self.drain_targets(leaving)))
+    }
+
+    /// Memory of each node that would receive the slots of a member.
+    pub(super) fn drain_targets(&self, leaving: NodeId) -> impl Iterator<Item = NodeMemory> {
+        let is_target =
+            move |member: &&Member| member.id != leaving && member.accepts_slots() && self.is_up(member);
+        let targets = self.table.members.iter().filter(is_target);
+        targets.map(|member| self.sizes.get(&member.id).map(|size| size.memory).unwrap_or_default())
     }
 }
 
 /// Free memory of all these nodes. Without a limit it is `i64::MAX`, which all clients can parse.
-pub fn free_bytes(nodes: &[NodeMemory]) -> u64 {
+fn free_bytes(nodes: &[NodeMemory]) -> u64 {
     nodes.iter().fold(0u64, |sum, node| sum.saturating_add(node.free_bytes())).min(i64::MAX as u64)
 }
 
@@ -102,7 +136,7 @@ pub struct Shortfall {
 impl Shortfall {
     /// The data of a node with this number of keys that will not fit into `targets`, the nodes that receive its slots.
     /// `None` if all of it fits, or if there is no target, because the drain fails then.
-    pub fn forecast(node: NodeMemory, keys: u64, targets: &[NodeMemory]) -> Option<Self> {
+    fn forecast(node: NodeMemory, keys: u64, targets: &[NodeMemory]) -> Option<Self> {
         let bytes = node.used_bytes.saturating_sub(free_bytes(targets));
         if targets.is_empty() || bytes <= node.used_bytes / TOLERANCE_DIVISOR {
             return None;

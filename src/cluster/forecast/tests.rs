@@ -1,0 +1,122 @@
+//! Forecasts for clusters with nodes that are away, new or full.
+
+use std::collections::BTreeMap;
+
+use super::{Awaited, KeyCount, NodeMemory, NodeSize, Situation, Step};
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_table::tests::{
+    commit, fail, lose, member, new_cluster, new_state, replicated, settle,
+};
+use crate::cluster::slot_table::{MembershipState, SlotTable, TableChange};
+
+static NO_SIZES: BTreeMap<NodeId, NodeSize> = BTreeMap::new();
+
+fn id(number: u8) -> NodeId {
+    member(number).id
+}
+
+fn seen<'a>(table: &'a SlotTable, voters: &'a [NodeId]) -> Situation<'a> {
+    Situation {
+        table,
+        voters,
+        are_voters_changing: false,
+        unreachable: Vec::new(),
+        unable_to_vote: &[],
+        sizes: &NO_SIZES,
+    }
+}
+
+/// Three nodes with 1,000 keys each, which use this many percent of their memory.
+fn sizes(table: &SlotTable, used_bytes: u64) -> BTreeMap<NodeId, NodeSize> {
+    let size = |id| NodeSize {
+        memory: NodeMemory { used_bytes, limit_bytes: 100 },
+        key_count: KeyCount { keys: 1_000, slots: table.owned_slots(id).len() as u64 },
+    };
+    (0..3).map(|number| (id(number), size(id(number)))).collect()
+}
+
+#[track_caller]
+fn refuses(situation: &Situation<'_>, step: Step, reason: &str) {
+    let obstacle = situation.forecast(step);
+    assert!(obstacle.as_ref().is_some_and(|obstacle| obstacle.reason.contains(reason)), "{obstacle:?}");
+}
+
+#[test]
+fn a_replacement_is_complete_when_the_new_node_votes() {
+    let mut table = replicated(3, 1);
+    lose(&mut table, 0);
+    commit(&mut table, &TableChange::Join(member(3)));
+    settle(&mut table);
+    let voters = [0, 1, 2, 3].map(id);
+    for step in [Step::Proceed(None), Step::Proceed(Some(id(3))), Step::StopAny] {
+        let awaited = |situation: Situation<'_>| situation.forecast(step).map(|obstacle| obstacle.awaited);
+        for incomplete in [&voters[..3], &voters[1..3], &voters, &[]] {
+            assert_eq!(awaited(seen(&table, incomplete)), Some(Some(Awaited::Voters)), "{incomplete:?}");
+        }
+        let complete = seen(&table, &voters[1..]);
+        assert!(awaited(Situation { are_voters_changing: true, ..complete.clone() }).is_some());
+        assert!(awaited(Situation { unable_to_vote: &voters[3..], ..complete.clone() }).is_some());
+        assert_eq!(awaited(complete), None);
+    }
+    refuses(&seen(&table, &voters[..3]), Step::Restart(id(1)), "1 of 2 voters would be left");
+}
+
+#[test]
+fn a_node_that_is_away_keeps_the_others_from_restarting() {
+    let mut table = replicated(3, 1);
+    let voters = [0, 1, 2].map(id);
+    lose(&mut table, 0);
+    settle(&mut table);
+    let situation = seen(&table, &voters);
+    assert_eq!(situation.forecast(Step::Proceed(None)), None);
+    refuses(&situation, Step::StopAny, "node-0 is down");
+    refuses(&situation, Step::Restart(id(1)), "1 of 3 voters");
+    refuses(&situation, Step::Discard(id(1)), "1 of 3 voters");
+    assert_eq!(situation.forecast(Step::Drain(id(0))), None);
+    assert_eq!(situation.forecast(Step::Drain(id(1))), None, "two members have one voter");
+    let without_quorum = Situation { unreachable: vec![id(2)], ..situation };
+    assert_eq!(without_quorum.forecast(Step::Restart(id(1))), None);
+}
+
+#[test]
+fn the_only_voter_of_two_nodes_may_stop() {
+    let table = replicated(2, 1);
+    let voters = [id(0)];
+    for step in [Step::StopAny, Step::Restart(id(0)), Step::Drain(id(0))] {
+        assert_eq!(seen(&table, &voters).forecast(step), None);
+    }
+    refuses(&seen(&table, &voters), Step::Discard(id(0)), "0 of 1 voters");
+}
+
+#[test]
+fn the_last_node_can_only_restart() {
+    let table = new_cluster(1, 1);
+    let voters = [id(0)];
+    assert_eq!(seen(&table, &voters).forecast(Step::Restart(id(0))), None);
+    refuses(&seen(&table, &voters), Step::Drain(id(0)), "the users and rules");
+    refuses(&seen(&table, &voters), Step::StopAny, "no other node");
+}
+
+#[test]
+fn keys_without_another_copy_are_counted() {
+    let mut table = new_cluster(3, 0);
+    let voters = [0, 1, 2].map(id);
+    let sizes = sizes(&table, 10);
+    let alone = Situation { sizes: &sizes, unreachable: voters[1..].to_vec(), ..seen(&table, &voters) };
+    refuses(&alone, Step::Recover, "about 2,000 keys would be lost");
+    fail(&mut table, &[0]);
+    let situation = Situation { sizes: &sizes, ..seen(&table, &voters) };
+    refuses(&situation, Step::Drain(id(0)), "about 1,000 keys would be lost; start the node again");
+}
+
+#[test]
+fn nodes_that_drain_together_need_room_together() {
+    let mut table = new_cluster(3, 0);
+    let voters = [0, 1, 2].map(id);
+    let sizes = sizes(&table, 50);
+    assert_eq!(Situation { sizes: &sizes, ..seen(&table, &voters) }.forecast(Step::Drain(id(0))), None);
+    let drain = new_state(&table, 1, MembershipState::Draining);
+    commit(&mut table, &drain);
+    let situation = Situation { sizes: &sizes, ..seen(&table, &voters) };
+    refuses(&situation, Step::Drain(id(0)), "about 1000 keys");
+}
