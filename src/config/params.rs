@@ -342,6 +342,13 @@ parameters! {
         /// all except SET and MSETEX without a condition or GET, SETEX, PSETEX and MSET. These wait only while a replica lags
         /// by 100 ms.
         cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();
+        /// In a cluster, writes to a slot with fewer running replicas in sync fail with NOREPLICAS. 0 for no such check.
+        min_replicas_to_write: u64 = Param::integer("min-replicas-to-write", 0, i32::MAX as i64, "0")
+            .alias(&["min-slaves-to-write"]).mutable();
+        /// 0 turns `min-replicas-to-write` off. Other values are alike, because `cluster-node-timeout` bounds the lag of a
+        /// replica in sync.
+        min_replicas_max_lag: u64 = Param::integer("min-replicas-max-lag", 0, i32::MAX as i64, "10")
+            .alias(&["min-slaves-max-lag"]).mutable();
         /// For tests of upgrades: the server acts as a release with this format level. 0 for that of this release.
         debug_format_level: u16 = Param::integer("debug-format-level", 0, 1000, "0");
         /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
@@ -549,6 +556,18 @@ impl Config {
     /// Whether this server is configured as a cluster node.
     pub fn is_clustered(&self) -> bool {
         self.cluster_enabled || !self.cluster_seeds.is_empty()
+    }
+
+    /// Number of in-sync replicas without which a slot takes no write.
+    #[inline]
+    pub fn required_replicas(&self) -> usize {
+        if self.min_replicas_max_lag == 0 { 0 } else { self.min_replicas_to_write as usize }
+    }
+
+    /// The reason why this server cannot keep the promise of `min-replicas-to-write`, if it cannot.
+    pub(super) fn min_replicas_mistake(&self) -> Option<&'static str> {
+        (self.min_replicas_to_write > 0 && !self.is_clustered())
+            .then_some("a single server accepts writes without replicas; use a cluster, or set it to 0")
     }
 
     /// Number of shards for the hash slots: a power of two, at most [`SHARDS_MAX`] or [`CLUSTER_HASH_SHARDS_MAX`].

@@ -275,6 +275,9 @@ pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, Sett
 
 /// Checks the parameters that depend on each other.
 fn check(config: &Config) -> Result<(), SettingError> {
+    if let Some(why) = config.min_replicas_mistake() {
+        return Err(SettingError(format!("min-replicas-to-write: {why}")));
+    }
     let mistake = if config.is_clustered() && config.replicaof.0.is_some() {
         "replicaof: a cluster node cannot replicate another server; use `larder import`"
     } else if !config.user.0.is_empty() && !config.aclfile.is_empty() {

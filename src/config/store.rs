@@ -257,6 +257,12 @@ impl ConfigStore {
                 .apply(config)
                 .map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name.clone(), why })?;
         }
+        if let Some(why) = config.min_replicas_mistake() {
+            return Err(ConfigError::Refused {
+                name: "min-replicas-to-write".to_owned(),
+                why: why.to_owned(),
+            });
+        }
         if self.append_only.request.is_some() {
             disk::replace_append_only(config);
         } else if had_save_points == config.save.0.is_empty() && !sets_shutdown {

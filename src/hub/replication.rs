@@ -15,9 +15,10 @@ use ahash::RandomState;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
-use crate::base::lock::{Mutex, MutexGuard};
+use crate::base::lock::{Mutex, MutexGuard, RwLock};
 use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
+use crate::cluster::slot_set::SlotSet;
 use crate::hub::clients::{Client, signal};
 use crate::store::key::ShardMap;
 
@@ -39,10 +40,22 @@ pub struct WritePosition {
 pub struct Replication {
     is_active: AtomicBool,
     is_lagging: AtomicBool,
+    /// Whether `shortage` has any entry.
+    lacks_room: AtomicBool,
+    shortage: RwLock<Shortage>,
     failovers: AtomicU32,
     shard_map: ShardMap,
     shards: Box<[Mutex<ShardProgress>]>,
     flush_requests: Notify,
+}
+
+/// The replicas that have no memory for this node's writes.
+#[derive(Debug, Default)]
+struct Shortage {
+    /// Nodes that would drop their copies if these grew further.
+    full_nodes: Vec<NodeId>,
+    /// Slots whose new replicas have had no room for a copy.
+    uncopied: SlotSet,
 }
 
 /// The replicas of some slots. Few sets are in use, so the check of a write stays within the processor's cache.
@@ -85,6 +98,8 @@ impl Replication {
         Self {
             is_active: AtomicBool::new(false),
             is_lagging: AtomicBool::new(false),
+            lacks_room: AtomicBool::new(false),
+            shortage: RwLock::default(),
             failovers: AtomicU32::new(0),
             shard_map: shard_map.clone(),
             shards: (0..shard_map.shards()).map(|shard| Mutex::new(progress(shard))).collect(),
@@ -117,8 +132,54 @@ impl Replication {
         }
     }
 
+    /// Whether [`Self::has_room`] may be false for some slot.
+    #[inline]
+    pub fn lacks_room(&self) -> bool {
+        self.lacks_room.load(Ordering::Relaxed)
+    }
+
+    /// Whether one of the in-sync `replicas` of a slot has room for more. Without any, it is whether a new one may have.
+    pub fn has_room(&self, slot: Slot, replicas: impl Iterator<Item = NodeId>) -> bool {
+        let shortage = self.shortage.read();
+        let has_room = replicas.map(|node| !shortage.full_nodes.contains(&node)).max();
+        has_room.unwrap_or(!shortage.uncopied.contains(slot))
+    }
+
+    /// Whether a replica has reported that it is full.
+    pub fn is_full(&self, node: NodeId) -> bool {
+        self.lacks_room() && self.shortage.read().full_nodes.contains(&node)
+    }
+
+    /// Sets [`Self::is_full`].
+    pub fn set_full(&self, node: NodeId, is_full: bool) {
+        if self.is_full(node) != is_full {
+            self.change_shortage(|shortage| {
+                shortage.full_nodes.retain(|other| *other != node);
+                shortage.full_nodes.extend(is_full.then_some(node));
+            });
+        }
+    }
+
+    /// Records that the new replicas of the `refused` slots have no room. Slots stay in that state as long as they are
+    /// `awaiting` a replica, so that an attempt at another node does not admit writes before it has succeeded.
+    pub fn set_uncopied(&self, refused: &SlotSet, awaiting: &SlotSet) {
+        if self.lacks_room() || !refused.is_empty() {
+            self.change_shortage(|shortage| {
+                shortage.uncopied = shortage.uncopied.union(refused).intersection(awaiting)
+            });
+        }
+    }
+
+    fn change_shortage(&self, change: impl FnOnce(&mut Shortage)) {
+        let mut shortage = self.shortage.write();
+        change(&mut shortage);
+        self.lacks_room
+            .store(!shortage.full_nodes.is_empty() || !shortage.uncopied.is_empty(), Ordering::Relaxed);
+    }
+
     /// Forgets the progress of a node that is no replica any more.
     pub fn forget(&self, node: NodeId) {
+        self.set_full(node, false);
         for shard in &self.shards {
             let mut progress = shard.lock();
             progress.applied.remove(&node);

@@ -92,7 +92,7 @@ impl RequestHandler for RpcServer {
                 }
             }
             RpcRequest::Applied { .. } => {
-                self.node.streams().receive_applied(from.process(), &request);
+                self.node.streams().receive_applied(from.process(), &request, payload);
             }
             RpcRequest::TableUpdate => {
                 if let Some(table) = decode_table(payload) {

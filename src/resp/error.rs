@@ -87,6 +87,9 @@ errors! {
         between policies at runtime LRU and LFU data will take some time to adjust.",
 
     OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",
+    ReplicaOutOfMemory => "OOM command not allowed when the replica of its key has no room. Delete keys, raise \
+        'maxmemory' or add a node.",
+    NoReplicas => "NOREPLICAS Not enough good replicas to write.",
     ReadOnly => "READONLY You can't write against a read only replica.",
     Loading => "LOADING Redis is loading the dataset in memory",
     BusyScript => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",

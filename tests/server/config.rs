@@ -111,8 +111,9 @@ pub fn larder(arguments: &[&str]) -> Output {
 #[test]
 fn every_parameter_works_in_all_sources() {
     let folder = tempfile::tempdir().expect("a folder");
-    // These are valid only with other parameters; tests/security and tests/cluster/clients have them.
-    for param in param::listed().filter(|param| !["tls-cluster", "sentinel-port"].contains(&param.name)) {
+    // These are valid only with other parameters; tests/security and tests/cluster have them.
+    let dependent = ["tls-cluster", "sentinel-port", "min-replicas-to-write"];
+    for param in param::listed().filter(|param| !dependent.contains(&param.name)) {
         let other = other_value(param);
         let name = param.name;
 

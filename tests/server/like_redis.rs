@@ -82,7 +82,6 @@ fn a_setting_that_protects_the_server_is_never_ignored() {
         ("tls-ciphers", "HIGH", "remove the parameter"),
         ("tls-ca-cert-dir", "/etc/ssl", "tls-ca-cert-file"),
         ("unixsocketgroup", "web", "setgid"),
-        ("min-replicas-to-write", "1", "cluster-write-acks"),
         ("shutdown-on-sigint", "nosave", "save-on-shutdown"),
         ("daemonize", "yes", "foreground"),
         ("include", "/missing.conf", "cannot read"),
@@ -90,6 +89,8 @@ fn a_setting_that_protects_the_server_is_never_ignored() {
         let why = served(&[&format!("--{name}"), text], &[]).expect_err(name);
         assert!(why.starts_with(&format!("--{name}")) && why.contains(cure), "{why}");
     }
+    let why = served(&["--min-slaves-to-write", "1"], &[]).expect_err("a single server");
+    assert!(why.contains("min-replicas-to-write: ") && why.contains("use a cluster"), "{why}");
 }
 
 #[test]

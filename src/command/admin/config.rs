@@ -26,7 +26,13 @@ use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 
 /// The parameters that must stay the same for a key whose slot moves. In a cluster, CONFIG SET changes them at all nodes.
-const AGREED: [&str; 3] = ["cluster-write-acks", "maxmemory-policy", "notify-keyspace-events"];
+const AGREED: [&str; 5] = [
+    "cluster-write-acks",
+    "maxmemory-policy",
+    "min-replicas-max-lag",
+    "min-replicas-to-write",
+    "notify-keyspace-events",
+];
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
@@ -127,6 +133,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let outcome = locks::with_reservation(cx, || hub.config.set(&pairs));
     outcome.map_err(|error| Error::Custom(error.to_string()))?;
     cx.worker.config.refresh();
+    cx.worker.is_restricted |= cx.worker.config().required_replicas() > 0;
     cx.data.event_classes = hub.keyspace_events.enabled_classes();
     let settings =
         || words.iter().step_by(2).filter_map(|name| find(name)).map(|param| shown_setting(hub, param));

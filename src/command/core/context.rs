@@ -81,7 +81,7 @@ pub struct WorkerState {
     /// Unix ms. All commands of a batch see the same time.
     pub now_ms: u64,
     pub is_cluster_member: bool,
-    /// Whether commands must check the restrictions of `hub::persistence`, as of the start of the batch.
+    /// Whether commands must check the restrictions of `hub::persistence` and the replicas, as of the start of the batch.
     pub is_restricted: bool,
     /// Version of the users at the start of the batch.
     pub users_version: u64,
@@ -192,6 +192,8 @@ impl WorkerLocal {
             let router = &self.hub.cluster.router;
             self.state.has_lasting_lease = router.has_lasting_lease(self.state.clock.boot_ns());
             self.state.has_lease = self.state.has_lasting_lease || self.is_leased();
+            self.state.is_restricted |=
+                self.state.config().required_replicas() > 0 || self.hub.replication.lacks_room();
             self.state.touched_data = false;
         }
         // This comes last, so that a batch with a new lease also has the users that came with it.

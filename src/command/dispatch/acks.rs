@@ -5,20 +5,30 @@
 //! take a lock has not seen a state that a crash can undo.
 //!
 //! In the databases 1 to 15, plain writes wait too: applications keep queues there, whose loss is more than a miss.
+//!
+//! A write is refused before it runs if its slot has fewer replicas than `min-replicas-to-write`. So is one that would
+//! wait and adds data that must not be evicted, if no replica has room for it. A replica that is merely missing refuses
+//! no write, so a failover or a restart causes no errors.
 
 use smallvec::SmallVec;
 
-use crate::base::slot::Slot;
-use crate::command::core::context::Cx;
+use crate::base::slot::{Slot, slot_in};
+use crate::cluster::routing::RoutingView;
+use crate::cluster::slot_table::SlotRange;
+use crate::command::cache::rule_effects::is_pinned;
+use crate::command::core::context::{Cx, WorkerLocal, WorkerState};
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::replicated_writes::ReplicatedWrites;
-use crate::command::core::spec::flags::{READONLY, WRITE};
+use crate::command::core::session::Session;
+use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::core::spec::rules::MultiRule;
-use crate::config::choices::WriteAcks;
+use crate::command::core::spec::{CommandGroup, Spec};
+use crate::config::choices::{EvictionPolicy, WriteAcks};
 use crate::hub::Hub;
 use crate::hub::replication::WritePosition;
 use crate::resp::args::Args;
+use crate::resp::error::Error;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
 #[inline]
@@ -108,4 +118,92 @@ fn note_all_slots(cx: &mut Cx<'_>) {
             writes.get_or_insert_default().add(replication, at);
         }
     });
+}
+
+/// A command that is about to run, for [`check`].
+#[derive(Clone, Copy)]
+pub struct PlannedCommand<'a> {
+    pub spec: &'a Spec,
+    pub args: Args<'a>,
+    pub db: usize,
+    /// Whether a transaction or script runs it. Their replies wait for any write.
+    pub is_nested: bool,
+    /// Whether it belongs to a script with the flag `allow-oom`.
+    pub allows_oom: bool,
+}
+
+/// Checks the replicas for a command, or for EXEC for all commands of its transaction.
+///
+/// # Errors
+/// As [`check`].
+#[cold]
+pub fn check_request(
+    worker: &mut WorkerLocal,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let is_nested = session.transaction.is_some();
+    let planned = PlannedCommand { spec: command.spec, args, db: session.db, is_nested, allows_oom: false };
+    // The EXEC of an aborted transaction has an error of its own.
+    let executed =
+        session.transaction.iter().filter(|open| command.spec.multi == MultiRule::Exec && !open.aborted);
+    for (queued, args) in executed.flat_map(|transaction| &transaction.queue) {
+        check(
+            &worker.hub,
+            &mut worker.state,
+            PlannedCommand { spec: queued.spec, args: args.as_args(), ..planned },
+        )?;
+    }
+    check(&worker.hub, &mut worker.state, planned)
+}
+
+/// Checks the replicas of the slots that a command writes, as far as this node owns them.
+///
+/// # Errors
+/// `NOREPLICAS`, or `OOM` if no replica has room.
+#[cold]
+pub fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand<'_>) -> Result<(), Error> {
+    let PlannedCommand { spec, args, db, .. } = command;
+    // The voters replicate function libraries. Without a lease, the slot table may be outdated.
+    if !spec.has(WRITE) || spec.group == CommandGroup::Scripting || !worker.has_lease {
+        return Ok(());
+    }
+    let config = worker.config();
+    let required = config.required_replicas();
+    let waits = match config.cluster_write_acks {
+        WriteAcks::Auto => command.is_nested || db != 0 || spec.acks.waits(args),
+        mode => mode == WriteAcks::All,
+    };
+    let needs_room = waits && spec.has(DENYOOM) && !command.allows_oom && hub.replication.lacks_room();
+    let keeps_keys =
+        config.maxmemory_policy == EvictionPolicy::NoEviction || config.maxmemory_policy.is_volatile();
+    let view: &RoutingView = worker.routing.current(&hub.cluster.router);
+    let replicas =
+        |slot: u16| view.table.in_sync(slot).filter(|member| member.is_present()).map(|member| member.id);
+    if !spec.has_keys() {
+        let is_written = |range: &&SlotRange| {
+            !spec.whole_database || Slot::new(range.start).is_some_and(|slot| slot.database() == db)
+        };
+        let mut written = view.table.owned_ranges(view.node_id).filter(is_written);
+        let is_lacking = written.any(|range| replicas(range.start).count() < required);
+        return if is_lacking { Err(Error::NoReplicas) } else { Ok(()) };
+    }
+    let mut result = Ok(());
+    // A command whose keys are unknown will fail.
+    let _ = keys::for_each_key(spec, args, |at, _| {
+        let slot = slot_in(db, &args[at]);
+        if result.is_err() || !view.is_local(slot) {
+            return;
+        }
+        if replicas(slot.number()).count() < required {
+            result = Err(Error::NoReplicas);
+        } else if needs_room
+            && (keeps_keys || is_pinned(hub, db, &args[at]))
+            && !hub.replication.has_room(slot, replicas(slot.number()))
+        {
+            result = Err(Error::ReplicaOutOfMemory);
+        }
+    });
+    result
 }

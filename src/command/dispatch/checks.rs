@@ -13,7 +13,7 @@ use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
 use crate::command::data::growth::{self, EVICTION_MIN_BYTES};
 use crate::command::dispatch::route::{self, AdmitError};
-use crate::command::dispatch::{joining, missing_database, restrictions};
+use crate::command::dispatch::{acks, joining, missing_database, restrictions};
 use crate::hub::Hub;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -38,6 +38,7 @@ pub fn check(
         missing_database::check(&worker.hub, session, command, *args)?;
         restrictions::check(worker, session, command, *args)?;
         joining::check(worker, session, command, *args)?;
+        acks::check_request(worker, session, command, *args)?;
     }
     let slot = if !worker.state.is_cluster_member {
         None

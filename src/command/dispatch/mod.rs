@@ -8,7 +8,7 @@
 //! - `route`: slot ownership and leases.
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
-//! - `acks`: writes and replies that wait for replicas.
+//! - `acks`: writes and replies that wait for replicas, and writes that lack them.
 //! - `wait`: how a command blocks its client.
 //! - `blocking`: runs the commands of blocked clients again.
 //! - `invalidation`: messages of client-side caching.

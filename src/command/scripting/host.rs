@@ -18,6 +18,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
+use crate::command::dispatch::acks::{self, PlannedCommand};
 use crate::command::dispatch::restrictions;
 use crate::command::dispatch::route;
 use crate::command::dispatch::{locks, missing_database, run};
@@ -194,6 +195,16 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if self.cx.worker.is_restricted && !self.cx.session.is_internal() {
             missing_database::check(self.cx.hub, self.cx.session, command, args)?;
             restrictions::check_writable(self.cx.hub, spec)?;
+            // A refusal after the first write would leave half of the script's changes.
+            if !self.has_written {
+                let db = self.cx.session.db;
+                let allows_oom = self.permissions.allow_oom;
+                acks::check(
+                    self.cx.hub,
+                    self.cx.worker,
+                    PlannedCommand { spec, args, db, is_nested: true, allows_oom },
+                )?;
+            }
         }
         // Scripts that begin with a deletion, or that have `allow-oom`, would otherwise fill the memory without end.
         let is_first_write = spec.has(WRITE) && !self.has_written;

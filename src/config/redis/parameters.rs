@@ -58,8 +58,6 @@ const WITHOUT_EFFECT: &[&str] = &[
     "max-new-connections-per-cycle",
     "max-new-tls-connections-per-cycle",
     "min-io-threads-avoid-copy-reply",
-    "min-replicas-max-lag",
-    "min-slaves-max-lag",
     "min-string-size-avoid-copy-reply*",
     "no-appendfsync-on-rewrite",
     "oom-score-adj-values",
@@ -175,11 +173,6 @@ const REFUSED: &[Lacking] = &[
         &[],
         "commands have fixed names; deny one with a rule, as in `user default on >PASSWORD ~* &* +@all -flushall \
          -flushdb -purge`",
-    ),
-    lacking(
-        &["min-replicas-to-write", "min-slaves-to-write"],
-        &["0"],
-        "a single server accepts writes without replicas; use a cluster with `cluster-write-acks all`",
     ),
     lacking(
         &["tls-ciphers", "tls-ciphersuites"],

@@ -17,6 +17,7 @@ use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::ReplicaChange;
 use crate::cluster::slot_table::{SlotTable, TableChange};
+use crate::config::choices::EvictionPolicy;
 use crate::peer::node::Node;
 use crate::peer::replication::copy_batches::CopyBatches;
 use crate::peer::replication::copy_source::FirstCopy;
@@ -141,7 +142,9 @@ impl InSyncSets {
             let pending = replica.joins.union(&replica.leaves).union(&replica.proposed);
             pending.is_empty() && !replica.in_sync.is_empty() && !replica.is_stalled
         };
-        self.out_of_memory.is_empty() && self.replicas.values().all(is_settled)
+        !self.node.hub().replication.lacks_room()
+            && self.out_of_memory.is_empty()
+            && self.replicas.values().all(is_settled)
     }
 
     /// Applies new slot tables until none has arrived for `SETTLE_MS`, or `PERIOD_MS` has passed.
@@ -224,8 +227,32 @@ impl InSyncSets {
             self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));
             update_ready(&self.node, *process, replica);
         }
+        self.publish_uncopied();
         self.start_copies();
         self.propose();
+    }
+
+    /// Tells the commands which slots get no new replica for lack of memory.
+    fn publish_uncopied(&self) {
+        let hub = self.node.hub();
+        // A node that evicts refuses copies only for some minutes, in which its cluster must stay writable.
+        let is_refusal_final = hub.config.load().maxmemory_policy == EvictionPolicy::NoEviction;
+        let mut held = SlotSet::default();
+        let mut awaiting = SlotSet::default();
+        let mut arriving = SlotSet::default();
+        for (process, replica) in &self.replicas {
+            awaiting = awaiting.union(&replica.joins);
+            if hub.replication.is_full(process.id) {
+                // It may drop these copies, and no write must get through before the next plan.
+                awaiting = awaiting.union(&replica.in_sync);
+                continue;
+            }
+            held = held.union(&replica.in_sync);
+            if !(is_refusal_final && self.out_of_memory.contains_key(&process.id)) {
+                arriving = arriving.union(&replica.joins);
+            }
+        }
+        hub.replication.set_uncopied(&awaiting.without(&arriving), &awaiting.without(&held));
     }
 
     /// Opens and ends streams, and serves the slots that arrived with their replicas.

@@ -19,7 +19,7 @@ use crate::hub::Hub;
 use crate::peer::replication::error::TransferError;
 use crate::peer::replication::lag::SealHistory;
 use crate::peer::replication::stream::Stream;
-use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
+use crate::peer::rpc::message::{self, REPLICA_IS_FULL, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
 use crate::store::local_slot::LocalSlot;
 use crate::store::shard_set::ShardSet;
@@ -332,7 +332,7 @@ impl ReplicaStreams {
     }
 
     /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
-    pub fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest) {
+    pub fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest, payload: &[u8]) {
         let RpcRequest::Applied {
             stream,
             messages,
@@ -350,6 +350,8 @@ impl ReplicaStreams {
         }
         self.hub.keyspace.add_pressure(*pressure_bytes);
         let known = self.with_stream(from, |(stream, ..)| {
+            // Clients must be refused before the replies that wait for these messages make them send more.
+            self.hub.replication.set_full(from.id, payload == REPLICA_IS_FULL);
             let end = first_missing.saturating_add(missing.len() as u64);
             let known = stream.known_missing;
             stream.known_missing = known.max(end);

@@ -18,6 +18,8 @@ use crate::store::transfer::import::LostKey;
 const MESSAGE_TAG: u8 = b'N';
 /// Length of the tag and of the length field.
 const HEADER_BYTES: usize = 5;
+/// The payload of [`RpcRequest::Applied`] from a replica that has no room for further data. Otherwise it is empty.
+pub const REPLICA_IS_FULL: &[u8] = b"full";
 
 /// Request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -108,6 +108,15 @@ impl Keyspace {
         self.overdraw(wanted_bytes, COPY_OVERDRAFT_SHARE)
     }
 
+    /// Whether this node would soon drop the copies that grow further, so that their primaries should refuse writes.
+    pub fn is_full_as_replica(&self) -> bool {
+        // A node that evicts may overdraw for its own writes, and then still has a part of the overdraft for copies.
+        let overdrafts_bytes =
+            self.limit_bytes() / OVERDRAFT_SHARE + self.limit_bytes() / COPY_OVERDRAFT_SHARE;
+        let tolerated_bytes = if self.evicts() { overdrafts_bytes / 2 } else { 0 };
+        self.excess_bytes() > tolerated_bytes.cast_signed()
+    }
+
     fn overdraw(&self, wanted_bytes: usize, share: u64) -> Result<(), OutOfMemory> {
         let excess_bytes = i128::from(self.excess_bytes()) + wanted_bytes as i128;
         if excess_bytes <= i128::from(self.limit_bytes() / share) { Ok(()) } else { Err(OutOfMemory) }

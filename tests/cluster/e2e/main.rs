@@ -17,6 +17,7 @@ mod pauses;
 mod placed_databases;
 mod pubsub;
 mod queues_during_migration;
+mod refused_writes;
 mod replicas;
 mod replication_threads;
 mod rollouts;

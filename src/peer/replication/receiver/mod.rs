@@ -32,7 +32,7 @@ use crate::peer::replication::copy_target::IncomingCopy;
 use crate::peer::replication::error::RequestRefused;
 use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
+use crate::peer::rpc::message::{CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
 use crate::peer::slots::followed::CopiesOf;
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::transport::frame::PeerHello;
@@ -381,8 +381,10 @@ impl ReplicaReceiver {
         let batch_max = self.rpc.pool().threads().count();
         let mut idle_ms = 0;
         let mut pressure_bytes = 0;
+        let mut is_full = self.hub.keyspace.is_full_as_replica();
         loop {
-            let wait_ms = if pressure_bytes > 0 { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
+            // The primary of a full replica sends no changes, and must learn all the same when there is room again.
+            let wait_ms = if pressure_bytes > 0 || is_full { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
             let mut messages = Vec::new();
             let receiving =
                 timeout(Duration::from_millis(wait_ms), queue.recv_many(&mut messages, batch_max));
@@ -413,6 +415,7 @@ impl ReplicaReceiver {
             }
             let is_growing = self.hub.clock.mono_ns() < copies.pressure_until_ns;
             pressure_bytes = if is_growing { self.hub.keyspace.pressure_bytes() } else { 0 };
+            is_full = self.hub.keyspace.is_full_as_replica();
             let is_refused = result.is_err();
             let response = RpcRequest::Applied {
                 stream,
@@ -425,7 +428,7 @@ impl ReplicaReceiver {
             };
             drop(copies);
             // If it is lost, the next one has the same, or the primary opens another stream.
-            self.rpc.notify(from, &response, &[]);
+            self.rpc.notify(from, &response, if is_full { REPLICA_IS_FULL } else { &[] });
             if is_refused {
                 primary.queue.lock().take_if(|queue| queue.stream == stream);
                 return self.end_idle_copies(&primary, stream).await;

@@ -47,6 +47,8 @@ fn transactions_are_split_by_slot() {
     assert_eq!(metric(&cluster, "larder_gateway_split_transactions_total"), 4);
 
     let mut client = connect(&cluster, 0);
+    // Otherwise the first write would fail, too, if the full node is its replica.
+    cluster.connect(0).check("CONFIG SET cluster-write-acks none", "OK");
     let mut full = cluster.connect(1);
     full.check_all("CONFIG SET maxmemory-policy noeviction => OK\nCONFIG SET maxmemory 1 => OK");
     let reply = exec(&mut client, &[&format!("SET {a} 1"), &format!("SET {b} 1"), &format!("RPUSH {c} 1")]);
