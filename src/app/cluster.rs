@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-use crate::app::{cluster_rules, cluster_secret, cluster_users};
+use crate::app::{cluster_losses, cluster_rules, cluster_secret, cluster_users};
 use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use crate::base::rng::Rng;
 use crate::cluster::saved_node::SavedNode;
@@ -117,6 +117,7 @@ pub fn start(
 ) -> anyhow::Result<NodeThread> {
     let (saved, file) = restored.map(|restored| (restored.node, restored.file)).unzip();
     let mut settings = NodeConfig { saved, ..settings(config, clients)? };
+    cluster_losses::load(hub);
     let (has_no_clients, clients_gone) = oneshot::channel();
     let (report_stop, stopped) = mpsc::sync_channel(1);
     let hub = Arc::clone(hub);
@@ -144,6 +145,7 @@ pub fn start(
                     cluster_secret::follow_files(&node, listen);
                     tokio::spawn(cluster_users::save_changes(Arc::clone(&node)));
                     tokio::spawn(cluster_rules::save_changes(Arc::clone(&node)));
+                    tokio::spawn(cluster_losses::save_changes(Arc::clone(&hub)));
                     drop(report.send(Ok(())));
                     if let Some(file) = file {
                         tokio::spawn(release_snapshot(Arc::clone(&node), file));

@@ -255,6 +255,7 @@ fn cluster(hub: &Hub) -> ClusterSample {
         version: view.table.version,
         generation: view.table.recoveries().into(),
         slots_owned: owned_slot_count(&view.table, view.node_id).into(),
+        last_loss_seconds: hub.events.last_loss_ms().unwrap_or(0) / 1000,
         lease_seconds: left_ns as f64 / 1e9,
         slots_to_move: view.table.misplaced_slots().len() as u64,
         slots_copied: view.table.in_sync_slots(view.node_id).hash_part().len() as u64,

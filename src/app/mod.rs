@@ -1,6 +1,7 @@
 //! Composes the server from its modules and runs it.
 //!
 //! - [`cluster`]: starts the cluster node
+//! - `cluster_losses`: keeps the cluster's losses and numbers of keys in `dir`
 //! - `cluster_rules`: keeps the cluster's prefix rules in `dir`
 //! - `cluster_secret`: checks the secrets of the cluster, and reloads them
 //! - `cluster_users`: keeps the cluster's users in `dir`
@@ -11,6 +12,7 @@
 //! - `systemd`: tells systemd when the server is ready, and what it waits for
 
 pub mod cluster;
+mod cluster_losses;
 mod cluster_rules;
 mod cluster_secret;
 mod cluster_users;

@@ -12,9 +12,9 @@
 //! 2. Keep reading the old form. postcard writes neither names nor defaults, so any change of a type's fields is a new form.
 //!    Add a variant at the end of its enum, and leave the old variant as it is.
 //! 3. Write the new form only if the slot table has the new level. Until then, the previous release must read everything.
-//! 4. Some formats name no level: `cluster.users`, `cluster.promise`, `cluster.id`, `prefix.rules`, the snapshot of a single
-//!    server, and the settings of an upgrade in place. Put new data beside the old form: in another file, or in an
-//!    auxiliary field of the snapshot. The greeting and the handshake come before the levels are known, and never change.
+//! 4. Some formats name no level: `cluster.users`, `cluster.promise`, `cluster.id`, `cluster.losses`, `prefix.rules`, the
+//!    snapshot of a single server, and the settings of an upgrade in place. Put new data beside the old form: in another
+//!    file, or in an auxiliary field of the snapshot. The greeting and the handshake come before the levels are known, and never change.
 //! 5. Add the samples of the new level, as the failing test says. Never change those of a released level. Delete them when
 //!    the program no longer reads that level.
 //!

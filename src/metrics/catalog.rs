@@ -232,6 +232,12 @@ catalog! {
         "Bytes that this node has copied to others, in slot migrations and for new replicas.";
     CLUSTER_DIVERGED_SLOTS = Counter "larder_cluster_diverged_slots_total" []
         "Copies of this node's slots that had a wrong checksum and were replaced.";
+    CLUSTER_LAST_LOSS = Gauge "larder_cluster_last_loss_timestamp_seconds" []
+        "Unix time at which the cluster last lost slots or databases, as far as this node knows; 0 for never.";
+    CLUSTER_SLOTS_LOST = Counter "larder_cluster_slots_lost_total" []
+        "Hash slots that started empty on this node, because their last copy was lost.";
+    CLUSTER_KEYS_LOST = Counter "larder_cluster_keys_lost_total" []
+        "Estimate of the keys in the lost slots and databases that started empty on this node.";
     CLUSTER_DATABASES_LOST = Counter "larder_cluster_databases_lost_total" []
         "Databases from 1 to 15 that started empty on this node, because their last copy was lost.";
     CLUSTER_GOSSIP_MESSAGES = Counter "larder_cluster_gossip_messages_total" ["direction"]

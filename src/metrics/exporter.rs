@@ -197,6 +197,8 @@ pub struct ClusterSample {
     /// Generation of the slot table.
     pub generation: u64,
     pub slots_owned: u64,
+    /// Unix time; 0 without a loss.
+    pub last_loss_seconds: u64,
     /// Time until the lease expires.
     pub lease_seconds: f64,
     /// Misplaced slots in the whole cluster.
@@ -401,6 +403,7 @@ impl Exporter {
             (&catalog::CLUSTER_REPLICAS, cluster.replicas),
             (&catalog::CLUSTER_REPLICA_PRESSURE, cluster.pressure_bytes),
             (&catalog::CLUSTER_MIGRATING, cluster.migrations_active),
+            (&catalog::CLUSTER_LAST_LOSS, cluster.last_loss_seconds),
             (&catalog::GATEWAY_UPSTREAMS, cluster.gateway_upstreams),
         ] {
             self.gauge(metric, &[], number as f64);

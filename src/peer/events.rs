@@ -1,14 +1,20 @@
-//! Records the events of the cluster as this node sees them: changes of the slot table, and times without a quorum.
+//! Records the events of the cluster as this node sees them: changes of the slot table, losses, and times without a quorum.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::base::text::duration;
 use crate::cluster::forecast::KeyCount;
+use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::SlotTable;
 use crate::hub::cluster::NodeState;
+use crate::hub::events::key_estimates::KeyEstimates;
+use crate::hub::events::losses::LossWatch;
 use crate::hub::events::slots::SlotWatch;
 use crate::hub::events::{Event, EventKind, members};
+use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::node::Node;
 use crate::peer::tick;
 
@@ -20,38 +26,91 @@ const STATE_PERIOD_MS: u64 = tick::TICK_MS;
 const FIRST_REMINDER_MS: u64 = 5_000;
 const REMINDER_PERIOD_MS: u64 = 60_000;
 
+/// The end of the description of lost slots without an estimate.
+const UNKNOWN_KEYS: &str = " with an unknown number of keys";
+
 /// Records the events of each new slot table.
 pub async fn follow_tables(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut before: Arc<SlotTable> = Arc::default();
     let mut slots = SlotWatch::default();
+    let mut losses = LossWatch::default();
+    let mut keys = KeyEstimates::from_runs(&node.hub().events.subscribe_to_losses().borrow().keys);
     let mut next_count = pin!(tick::within_ms(0));
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
         if table.full_version() != before.full_version() {
-            for event in changes(&node, &mut slots, &before, &table) {
+            for event in changes(&node, &mut slots, &keys, &before, &table) {
                 node.hub().events.record(event);
             }
+            for (version, lost) in losses.losses(&before, &table, known_version(&node, &before, &table)) {
+                let text = format!(
+                    "the cluster lost {}, because no node had a copy",
+                    keys.describe(&lost, UNKNOWN_KEYS)
+                );
+                let event =
+                    Event::new(format!("lost-{version}"), node.clock().wall_ms(), EventKind::KeysLost, text);
+                record_loss(&node, &mut keys, &lost, event);
+            }
         }
+        record_unannounced_loss(&node, &mut keys);
         before = table;
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
             () = &mut next_count => {
-                exchange_key_counts(&node, &before, &mut slots);
+                exchange_key_counts(&node, &before, &mut keys);
                 next_count.set(tick::within_ms(COUNT_PERIOD_MS));
             }
         }
     }
 }
 
-fn changes(node: &Node, slots: &mut SlotWatch, before: &SlotTable, table: &SlotTable) -> Vec<Event> {
+/// The version after which losses are new to this process. Those before its join are old, or others have recorded them.
+fn known_version(node: &Node, before: &SlotTable, table: &SlotTable) -> u64 {
+    let joined_at = |table: &SlotTable| {
+        table.member(node.id()).filter(|own| own.process() == node.process()).map(|own| own.joined_at)
+    };
+    match joined_at(before) {
+        Some(_) => before.version,
+        None => joined_at(table).unwrap_or(u64::MAX),
+    }
+}
+
+fn record_unannounced_loss(node: &Node, keys: &mut KeyEstimates) {
+    let lost = node.ownership().take_unannounced_losses();
+    if !lost.is_empty() {
+        let slots = keys.describe(&lost, UNKNOWN_KEYS);
+        let text = |name: &str| format!("the cluster lost {slots}, because the new owner {name} had no copy");
+        record_loss(node, keys, &lost, node.hub().own_event(EventKind::KeysLost, text));
+    }
+}
+
+/// Records the event of a loss. Each node counts only its own slots, so that the counters of all nodes add up.
+fn record_loss(node: &Node, keys: &mut KeyEstimates, lost: &SlotSet, event: Event) {
+    let hub = node.hub();
+    let own = lost.intersection(&node.ownership().table().owned_slots(node.id()));
+    let counters = &hub.cluster.counters;
+    counters.slots_lost.fetch_add(own.hash_part().len() as u64, Ordering::Relaxed);
+    counters.databases_lost.fetch_add(own.database_part().len() as u64, Ordering::Relaxed);
+    counters.keys_lost.fetch_add(keys.sum(own.iter()), Ordering::Relaxed);
+    keys.set(lost, 0.0);
+    hub.events.record(Event { is_warning: true, ..event });
+}
+
+fn changes(
+    node: &Node,
+    slots: &mut SlotWatch,
+    keys: &KeyEstimates,
+    before: &SlotTable,
+    table: &SlotTable,
+) -> Vec<Event> {
     let now_ms = node.clock().wall_ms();
     let lists_this_process =
         |table: &SlotTable| table.member(node.id()).is_some_and(|own| own.process() == node.process());
     let mut events = members::changes(before, table, now_ms);
     if lists_this_process(before) {
-        events.extend(slots.changes(before, table, now_ms));
+        events.extend(slots.change(before, table, keys, now_ms));
         return events;
     }
     slots.start_at(table);
@@ -66,22 +125,58 @@ fn changes(node: &Node, slots: &mut SlotWatch, before: &SlotTable, table: &SlotT
     events
 }
 
-/// Announces the number of this node's keys, and takes those of the others.
-fn exchange_key_counts(node: &Node, table: &SlotTable, slots: &mut SlotWatch) {
+/// Announces the numbers of this node's keys, and takes those of the others.
+fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) {
     if table.current_member(node.id(), node.incarnation()).is_some()
-        && let Some(keys) = node.hub().keyspace.entries_unless_busy(0)
+        && let Some(counts) = count_keys(node, table)
     {
-        let count = KeyCount { keys, slots: table.owned_slots(node.id()).hash_part().len() as u64 };
-        slots.note_keys(table, node.id(), count);
         node.gossip().update_metadata(|metadata| {
-            if count.has_changed_since(metadata.key_count) {
-                metadata.key_count = count;
-            }
+            counts.announce(metadata);
+            keys.note(table, node.id(), metadata.key_count, &metadata.database_keys);
         });
     }
     let view = node.gossip().view().borrow().clone();
-    for peer in view.alive().filter(|peer| peer.id != node.id()) {
-        slots.note_keys(table, peer.id, peer.metadata.key_count);
+    // The count of a new process says nothing about the slots that the table gives to its predecessor.
+    for peer in view.alive().filter(|peer| table.current_member(peer.id, peer.incarnation).is_some()) {
+        if peer.id != node.id() {
+            keys.note(table, peer.id, peer.metadata.key_count, &peer.metadata.database_keys);
+        }
+    }
+    node.hub().events.set_key_estimates(keys.to_runs());
+}
+
+/// The keys in the slots of this node.
+struct OwnKeys {
+    hash_slots: KeyCount,
+    databases: BTreeMap<usize, u64>,
+}
+
+/// `None` while a long command has a shard.
+fn count_keys(node: &Node, table: &SlotTable) -> Option<OwnKeys> {
+    let keyspace = &node.hub().keyspace;
+    let owned = table.owned_slots(node.id());
+    let mut databases = BTreeMap::new();
+    for slot in owned.database_part().iter() {
+        databases.insert(slot.database(), keyspace.entries_unless_busy(slot.database())?);
+    }
+    let hash_slots =
+        KeyCount { keys: keyspace.entries_unless_busy(0)?, slots: owned.hash_part().len() as u64 };
+    Some(OwnKeys { hash_slots, databases })
+}
+
+impl OwnKeys {
+    /// Replaces the announced counts that have changed enough.
+    fn announce(&self, metadata: &mut NodeMetadata) {
+        if self.hash_slots.has_changed_since(metadata.key_count) {
+            metadata.key_count = self.hash_slots;
+        }
+        metadata.database_keys.retain(|db, _| self.databases.contains_key(db));
+        for (&db, &keys) in &self.databases {
+            let announced = metadata.database_keys.entry(db).or_insert(keys);
+            if (KeyCount { keys, slots: 1 }).has_changed_since(KeyCount { keys: *announced, slots: 1 }) {
+                *announced = keys;
+            }
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-# The alerts. `critical`: a node is down, or clients get errors. `warning`: something needs attention before that.
+# The alerts. `critical`: a node is down, keys are lost, or clients get errors. `warning`: something needs attention before that.
 #
 # One failure gives one alert. The first group names causes; while one of its alerts fires, those for the effects are
 # silent (job:larder_failure:firing). An alert on a counter waits for longer than the window of its rate, so a single
@@ -81,6 +81,19 @@ groups:
 
   - name: larder-cluster
     rules:
+      - alert: LarderKeysLost
+        # Not `increase` of the counters: a process may count a loss before its first scrape, and end soon after it.
+        expr: time() - max by (job) (max_over_time(larder_cluster_last_loss_timestamp_seconds[60m]) > 0) < 3600
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Slots or databases have lost their keys within the last hour.
+          description: >-
+            {{ $labels.job }} lost their last copy {{ $value | humanizeDuration }} ago, and serves them empty.
+            `larder status` shows the number of keys for a day, and `larder events` the failure that caused it. A cache
+            fills again; other data, such as a queue, must be written again.
+
       - alert: LarderCommandsFailing
         expr: >-
           sum by (job) (instance:larder_failed_commands:rate2m and on (job, instance) larder_ready == 1) > 0.1

@@ -277,6 +277,11 @@ impl SlotTable {
         self.generation.recoveries()
     }
 
+    /// Whether an epoch has begun before the last recovery.
+    pub fn predates_recovery(&self, epoch: u64) -> bool {
+        self.version.saturating_sub(epoch) >= VERSIONS_PER_GENERATION
+    }
+
     /// Finds a present or absent member by id in O(log n).
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.index_of(id).map(|at| &self.members[at])

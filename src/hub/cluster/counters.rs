@@ -36,6 +36,10 @@ counters! {
         migrated_bytes = CLUSTER_MIGRATED_BYTES [];
         /// Copies of own slots whose checksum differed.
         diverged_slots = CLUSTER_DIVERGED_SLOTS [];
+        /// Hash slots that this node has taken over without their keys.
+        slots_lost = CLUSTER_SLOTS_LOST [];
+        /// Estimate of the keys of those slots and of the lost databases.
+        keys_lost = CLUSTER_KEYS_LOST [];
         /// Databases that this node has taken over without their keys.
         databases_lost = CLUSTER_DATABASES_LOST [];
         gossip_sent_messages = CLUSTER_GOSSIP_MESSAGES ["sent"];

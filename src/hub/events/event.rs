@@ -42,11 +42,12 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Whether clients or a bad network can cause many of them.
-    fn may_be_frequent(self) -> bool {
+    /// Whether clients or a bad network can cause many of them, or no other kind may displace them.
+    fn has_own_limit(self) -> bool {
         matches!(
             self,
-            Self::QuorumLost
+            Self::KeysLost
+                | Self::QuorumLost
                 | Self::QuorumBack
                 | Self::Flushed
                 | Self::Purged
@@ -102,7 +103,7 @@ pub fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
     let mut kept: HashMap<Option<EventKind>, usize> = HashMap::new();
     let mut merged = Vec::new();
     for (_, event) in events {
-        let kind = Some(event.kind).filter(|kind| kind.may_be_frequent());
+        let kind = Some(event.kind).filter(|kind| kind.has_own_limit());
         let count = kept.entry(kind).or_default();
         if *count < kind.map_or(NODE_EVENTS_MAX, |_| EVENTS_PER_KIND_MAX) {
             *count += 1;

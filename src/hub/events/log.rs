@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tokio::sync::watch;
+
 use crate::base::lock::Mutex;
 use crate::base::text::{printable, size};
 use crate::base::version;
@@ -9,6 +11,8 @@ use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::events::action::{Action, Cause, FloodLimit};
 use crate::hub::events::event::{Event, EventKind, merge};
+use crate::hub::events::key_estimates::KeyRun;
+use crate::hub::events::losses::LossRecord;
 use crate::hub::events::young_keys::{Change, YoungKeys};
 use crate::resp::args::Args;
 
@@ -23,6 +27,7 @@ pub struct EventLog {
     own_events: AtomicU64,
     flood_limit: Mutex<FloodLimit>,
     young_keys: Mutex<YoungKeys>,
+    losses: watch::Sender<LossRecord>,
 }
 
 impl EventLog {
@@ -35,6 +40,33 @@ impl EventLog {
     fn add(&self, event: &Event) {
         let mut events = self.events.lock();
         *events = merge(events.iter().chain([event]));
+        drop(events);
+        if event.kind == EventKind::KeysLost {
+            self.losses.send_modify(|record| record.losses = merge(record.losses.iter().chain([event])));
+        }
+    }
+
+    /// Follows the record of the losses.
+    pub fn subscribe_to_losses(&self) -> watch::Receiver<LossRecord> {
+        self.losses.subscribe()
+    }
+
+    /// Unix time of the latest loss that this node knows of.
+    pub fn last_loss_ms(&self) -> Option<u64> {
+        self.losses.borrow().losses.last().map(|event| event.at_ms)
+    }
+
+    /// Replaces the estimates in the record of the losses.
+    pub fn set_key_estimates(&self, keys: Vec<KeyRun>) {
+        self.losses.send_if_modified(|record| std::mem::replace(&mut record.keys, keys) != record.keys);
+    }
+
+    /// Continues with the record of an earlier process.
+    pub fn restore_losses(&self, record: LossRecord) {
+        self.set_key_estimates(record.keys);
+        for event in &record.losses {
+            self.add(event);
+        }
     }
 
     /// The events that this process has recorded, the oldest first.

@@ -8,11 +8,15 @@
 //! - [`action`]: flushes, purges, changed settings, and clients that were cut off; the limit for floods of these
 //! - `young_keys`: notices that keys are evicted soon after their write
 //! - [`members`]: nodes that join, leave, fail or return
-//! - [`slots`]: rebalances, and slots that lose their keys
+//! - [`slots`]: rebalances
+//! - [`losses`]: slots that lose their keys
+//! - [`key_estimates`]: the numbers of keys in the events about slots
 
 pub mod action;
 mod event;
+pub mod key_estimates;
 mod log;
+pub mod losses;
 pub mod members;
 pub mod slots;
 mod young_keys;

@@ -1,4 +1,5 @@
 //! Checks of the setup: settings that differ between nodes, snapshots, certificates, and copies that share a zone.
+//! Recent losses of keys are shown in the same way.
 //!
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
@@ -13,10 +14,13 @@ use crate::config::Config;
 use crate::config::params::PARAMS;
 use crate::config::tls::EXPIRY_WARNING_MS;
 use crate::hub::Hub;
+use crate::hub::events::{Event, EventKind};
 use crate::hub::overview::model::Check;
 
 /// Nodes, zones or parameters that a finding names in one list. It counts the others.
 const LISTED_MAX: usize = 3;
+/// Time for which a loss of keys stays among the failed checks.
+const LOSS_SHOWN_MS: u64 = 24 * 3_600_000;
 /// Parameters with the name of another server or its user. Only a single server uses them.
 const PRIMARY_PARAMETERS: [&str; 2] = ["replicaof", "masteruser"];
 /// The parameter with prefixes of keys. Nodes compare a checksum of its value.
@@ -103,6 +107,22 @@ pub fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: u64) ->
     let mut checks: Vec<Check> = results.into_iter().flatten().collect();
     checks.sort_by_key(|check| check.is_ok);
     checks
+}
+
+/// Shows the latest loss among the events, which are ordered by time. A loss is no matter of the cluster's health,
+/// because all slots are served again, and no step can undo it.
+pub fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
+    let age_ms = |event: &Event| now_ms.saturating_sub(event.at_ms);
+    let mut losses =
+        events.iter().filter(|event| event.kind == EventKind::KeysLost && age_ms(event) < LOSS_SHOWN_MS);
+    let latest = losses.next_back()?;
+    let mut finding = format!("{} ago, {}", duration(age_ms(latest)), latest.text);
+    if let earlier @ 1.. = losses.count() as u64 {
+        finding += &format!("; {} before that", counted(earlier, "more time"));
+    }
+    let next_step = "See the cause with `larder events`, and write the keys again if they were no cache; \
+        this notice ends after a day";
+    Some(failed("Lost keys", finding, next_step.to_owned()))
 }
 
 fn passed(subject: &str, finding: String) -> Check {
@@ -223,7 +243,7 @@ fn check_zones(table: &SlotTable) -> Option<Check> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Certificate, CheckedNode, Setup, Snapshot, list, run, shared_settings};
+    use super::{Certificate, CheckedNode, Setup, Snapshot, check_losses, list, run, shared_settings};
     use crate::base::limits::REPLICAS_MAX;
     use crate::cluster::id::NodeProcess;
     use crate::cluster::placement::NO_OWNER;
@@ -372,6 +392,17 @@ mod tests {
         assert!(result(&zone_checks(["east", "west", "north"]), "Zones").0);
         let shared = result(&zone_checks(["east", "east", "west"]), "Zones");
         assert_eq!(shared, (false, "All copies of 100 slots share a zone: east".to_owned()));
+    }
+
+    #[test]
+    fn a_loss_is_shown_for_a_day() {
+        let loss =
+            |at_ms| super::Event::new(String::new(), at_ms, super::EventKind::KeysLost, "text".to_owned());
+        let events = [loss(NOW_MS - 1000), loss(NOW_MS)];
+        let finding = |now_ms| check_losses(&events, now_ms).map(|check| check.finding);
+        assert_eq!(finding(NOW_MS + 300_000).unwrap(), "5 min ago, text; 1 more time before that");
+        assert!(finding(NOW_MS + DAY_MS - 1).unwrap().ends_with(" ago, text"));
+        assert_eq!(finding(NOW_MS + DAY_MS), None);
     }
 
     #[test]

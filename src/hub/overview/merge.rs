@@ -98,6 +98,7 @@ impl Reports {
             prefixes,
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
+        overview.checks.splice(..0, checks::check_losses(&overview.events, view.now_ms));
         waits::add_advice(&mut overview.advice, &overview.waits);
         if overview.advice.curve.is_empty() {
             overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));

@@ -274,7 +274,7 @@ pub struct BusyClient {
 /// The result of one check of the setup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// `Settings`, `Snapshot`, `Certificate` or `Zones`. A check that does not apply is left out.
+    /// `Lost keys`, `Settings`, `Snapshot`, `Certificate` or `Zones`. A check that does not apply is left out.
     pub subject: String,
     pub is_ok: bool,
     /// One line without a final period.

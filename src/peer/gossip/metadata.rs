@@ -3,6 +3,7 @@
 //! Values of other nodes are untrusted, as they appear in replies to clients and in logs. One invalid value
 //! makes the node invalid, and gossip ignores it.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::base::format::FormatLevels;
@@ -44,6 +45,8 @@ pub struct NodeMetadata {
     pub memory: NodeMemory,
     /// Other nodes estimate with it the keys that are moved or lost.
     pub key_count: KeyCount,
+    /// The same for the databases from 1 to 15 that the node owns, by their numbers.
+    pub database_keys: BTreeMap<usize, u64>,
 }
 
 /// Keys of the node's identity.
@@ -78,6 +81,7 @@ impl NodeMetadata {
             flag("voteless", self.cannot_vote),
             text("memory", format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes)),
             text("keys", format!("{}:{}", self.key_count.keys, self.key_count.slots)),
+            text("dbkeys", self.database_keys.iter().map(|(db, keys)| format!("{db}:{keys};")).collect()),
             text(INCARNATION, incarnation.to_string()),
             text(ID, id.to_string()),
         ]
@@ -144,6 +148,12 @@ impl NodeMetadata {
             "keys" => {
                 let (keys, slots) = value.split_once(':')?;
                 self.key_count = KeyCount { keys: keys.parse().ok()?, slots: slots.parse().ok()? };
+            }
+            "dbkeys" => {
+                for count in value.split_terminator(';') {
+                    let (db, keys) = count.split_once(':')?;
+                    self.database_keys.insert(db.parse().ok()?, keys.parse().ok()?);
+                }
             }
             "memory" => {
                 let (used_bytes, limit_bytes) = value.split_once(':')?;
@@ -215,6 +225,7 @@ mod tests {
             cannot_vote: true,
             memory: NodeMemory { used_bytes: 3, limit_bytes: 1 << 40 },
             key_count: KeyCount { keys: 9, slots: 4 },
+            database_keys: [(1, 70), (15, 0)].into(),
         };
         assert_eq!(read(&member.encode(id, 9)), Ok((id, 9, member)));
         assert_eq!(read(&NodeMetadata::default().encode(id, 9)), Ok((id, 9, NodeMetadata::default())));

@@ -30,7 +30,6 @@ use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::NO_REPLICAS;
 use crate::cluster::slot_table::{SlotRange, SlotTable};
 use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
 use crate::peer::slots::client_notices::SlotLossNotifier;
 use crate::peer::slots::copies::Copies;
 use crate::store::transfer::slots::PURGED_PER_STEP;
@@ -72,6 +71,8 @@ pub(super) struct OwnershipState {
     replicated: SlotSet,
     /// Slots that arrived with in-sync replicas. They are served when their changes reach these replicas.
     pub(super) unlogged: UnloggedSlots,
+    /// See [`SlotOwnership::take_unannounced_losses`].
+    pub(super) unannounced_losses: SlotSet,
     /// The incarnation whose snapshot this process has restored, until a table lists this process.
     pub(super) predecessor: Option<u64>,
     /// The most members that a table of this process has had. The table forgets a node without `dir` when it stops.
@@ -100,6 +101,7 @@ impl SlotOwnership {
             paused: SlotSet::default(),
             replicated: SlotSet::default(),
             unlogged: UnloggedSlots::default(),
+            unannounced_losses: SlotSet::default(),
             predecessor: None,
             most_members: 0,
         };
@@ -216,6 +218,7 @@ impl SlotOwnership {
                 state.paused.remove(slot);
                 state.unlogged.all.remove(slot);
                 state.unlogged.continued.remove(slot);
+                state.unannounced_losses.remove(slot);
                 lost.insert(slot);
             }
         }
@@ -251,20 +254,26 @@ impl SlotOwnership {
         if has_copy {
             self.hub.keyspace.show_slot(slot);
         }
-        // A table that lists an earlier process of this node gives it nothing to serve.
-        let NodeProcess { id, incarnation } = self.process;
-        if !has_copy && range.is_database() && state.view.table.current_member(id, incarnation).is_some() {
-            increment(&self.hub.cluster.counters.databases_lost);
-            tracing::error!(
-                "database {} starts empty, because no node has its keys any more",
-                slot.database()
-            );
+        // A recovery may return a slot to an owner that has given its keys away since.
+        if !has_copy && (range.continues != 0 || state.view.table.predates_recovery(range.epoch)) {
+            state.unannounced_losses.insert(slot);
         }
         if range.in_sync != NO_REPLICAS {
             state.unlogged.all.insert(slot);
             if has_copy {
                 state.unlogged.continued.insert(slot);
             }
+        }
+    }
+
+    /// The slots that this node has begun to serve empty since the last call, although the table says that they keep
+    /// their keys.
+    pub fn take_unannounced_losses(&self) -> SlotSet {
+        let mut state = self.state.lock();
+        // A table that lists an earlier process of this node gives it nothing to serve.
+        match state.view.table.current_member(self.process.id, self.process.incarnation) {
+            Some(_) => std::mem::take(&mut state.unannounced_losses),
+            None => SlotSet::default(),
         }
     }
 

@@ -73,6 +73,8 @@ impl SlotOwnership {
             return;
         }
         state.predecessor = Some(saved.incarnation);
+        // The keys of its own slots come from the snapshot, and not from copies.
+        state.unannounced_losses = SlotSet::default();
         // The loaded keys may need a little more memory than before, which must not cost any of them.
         keyspace.set_rebalanced(true);
         let [complete, outdated] =

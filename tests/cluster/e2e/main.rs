@@ -11,6 +11,7 @@ mod health;
 mod large_slots;
 mod leader_pauses;
 mod lifecycle;
+mod losses;
 mod overview;
 mod page;
 mod pauses;

@@ -48,6 +48,8 @@ const UNSTABLE: &[&str] = &["LarderLeaderUnstable"];
 const FLAPPING: &[&str] = &["LarderNodeUnstable"];
 /// The alert for slots without enough replicas.
 const UNREPLICATED: &[&str] = &["LarderHealthDegraded"];
+/// The alert for slots that have started empty.
+const LOST: &[&str] = &["LarderKeysLost"];
 /// The alert for a database that fills its node.
 const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
 /// Alerts for certificates, files and logins.
@@ -70,6 +72,7 @@ pub const CAUSED: &[&[&str]] = &[
     UNSTABLE,
     FLAPPING,
     UNREPLICATED,
+    LOST,
     OUTGROWN,
     INSECURE,
     ALONE,
@@ -589,4 +592,19 @@ fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
     prometheus.watch(&ips(&cluster));
     prometheus.wait_for_alerts(OUTGROWN);
     client.check("DBSIZE", "280");
+}
+
+#[test]
+fn the_alert_for_lost_keys_fires_for_a_loss_before_the_first_scrape() {
+    if !prometheus::is_installed() {
+        return;
+    }
+    let mut cluster = Cluster::start(1, &[&flags()[..], &["--dir", "{dir}"]].concat());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    cluster.kill(0);
+    cluster.run(0, 1);
+    cluster.wait_ok();
+    prometheus.watch(&ips(&cluster));
+    prometheus.wait_for_alerts(LOST);
 }

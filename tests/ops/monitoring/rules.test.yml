@@ -592,3 +592,22 @@ tests:
           - {labels: '{alertname="LarderLoginsFailing"}', value: 1}
       - expr: *firing
         eval_time: 22m
+  - name: a process reports a loss from its first scrape on and ends soon, and the alert lasts for an hour
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_cluster_last_loss_timestamp_seconds{job="larder", instance="a:9121"}', values: '0x200'}
+      - {series: 'larder_cluster_last_loss_timestamp_seconds{job="larder", instance="b:9121"}', values: '_x70 4190x2 stale'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+      - expr: *firing
+        eval_time: 71m
+        exp_samples:
+          - {labels: '{alertname="LarderKeysLost"}', value: 1}
+      - expr: *firing
+        eval_time: 129m
+        exp_samples:
+          - {labels: '{alertname="LarderKeysLost"}', value: 1}
+      - expr: *firing
+        eval_time: 130m

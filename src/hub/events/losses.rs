@@ -1,0 +1,80 @@
+//! Slots that lose their keys, and the record of such losses.
+//!
+//! Every node sees in the slot table which slots start empty. The new owner also reports the slots that it serves empty
+//! although the table says that their keys continue.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::SlotTable;
+use crate::hub::events::event::Event;
+use crate::hub::events::key_estimates::KeyRun;
+
+/// The state that a node keeps over a restart, to report earlier losses and to count the keys of later ones. Its JSON
+/// form is a file.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LossRecord {
+    pub keys: Vec<KeyRun>,
+    /// The latest events about lost keys, the oldest first.
+    pub losses: Vec<Event>,
+}
+
+/// Finds the losses in a sequence of slot tables.
+#[derive(Default)]
+pub struct LossWatch {
+    /// The earliest epoch of a hash slot in any table. The first placement starts all slots empty, too, and loses none.
+    first_epoch: Option<u64>,
+}
+
+impl LossWatch {
+    /// The used slots that have started empty after the version `since`, by the version that has caused it.
+    pub fn losses(&mut self, before: &SlotTable, after: &SlotTable, since: u64) -> BTreeMap<u64, SlotSet> {
+        let epochs = after.hash_ranges().iter().map(|range| range.epoch).filter(|epoch| *epoch != 0);
+        self.first_epoch = epochs.chain(self.first_epoch).min();
+        let mut losses: BTreeMap<u64, SlotSet> = BTreeMap::new();
+        for range in after.ranges.iter().filter(|range| range.epoch > since && range.continues == 0) {
+            let was_used = match range.is_database() {
+                true => before.range_containing(range.start).is_some(),
+                false => Some(range.epoch) > self.first_epoch,
+            };
+            if was_used {
+                losses.entry(range.epoch).or_default().insert_range(range.start, range.end);
+            }
+        }
+        // A recovery may continue from a table that is older than a database.
+        let forgotten = before.used_databases().without(&after.used_databases());
+        if !forgotten.is_empty() && after.version > since {
+            let lost = losses.entry(after.version).or_default();
+            *lost = lost.union(&forgotten);
+        }
+        losses
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::LossWatch;
+    use crate::cluster::slot_table::SlotTable;
+    use crate::cluster::slot_table::tests::{fail, lose, member, new_cluster, replicated};
+
+    #[test]
+    fn only_used_slots_without_a_copy_are_lost() {
+        let first = new_cluster(2, 0);
+        let mut watch = LossWatch::default();
+        assert!(watch.losses(&SlotTable::default(), &first, 0).is_empty());
+        let mut second = first.clone();
+        lose(&mut second, 1);
+        let lost = first.owned_slots(member(1).id);
+        assert!(watch.losses(&first, &second, first.version).into_values().eq([lost.clone()]));
+        let at_start = LossWatch::default().losses(&SlotTable::default(), &second, first.version);
+        assert!(at_start.into_values().eq([lost]), "the first table of a process shows it, too");
+
+        let first = replicated(2, 1);
+        let mut second = first.clone();
+        fail(&mut second, &[1]);
+        assert!(LossWatch::default().losses(&first, &second, first.version).is_empty());
+    }
+}
