@@ -1,18 +1,27 @@
-//! Helpers for all collection types: elements in replies, options of HSCAN, SSCAN and ZSCAN, and random elements.
+//! Helpers for all collection types: elements in replies, cursors and options of HSCAN, SSCAN and ZSCAN, and random
+//! elements.
+//!
+//! A cursor is a position in the order of the elements' hashes, and these differ between processes. So it also has a tag
+//! of its process. After a migration, failover or restart the tag is another one, and the scan starts over.
 
 use crate::base::glob;
 use crate::base::limits::{PATTERN_MAX_BYTES, REPEATS_MAX};
 use crate::base::num::parse_i64;
+use crate::command::core::context::Cx;
 use crate::command::core::options::Options;
+use crate::command::dispatch::route::{self, AdmitError};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::Reply;
 use crate::store::value::ValueType;
+use crate::store::value::hash_table::{CURSOR_BITS, element_hash};
 use crate::store::value::listpack::Element;
 
 /// Elements that a scan step visits without COUNT, as in Redis.
 const COUNT_DEFAULT: usize = 10;
+/// Bits of a cursor's tag: all that are left of those which clients keep that store numbers as doubles.
+const TAG_BITS: u32 = f64::MANTISSA_DIGITS - CURSOR_BITS;
 /// Maximum size of a reply with repeated random elements, which has no other limit.
 const REPEATED_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Shortest element of a reply: an empty bulk string.
@@ -46,6 +55,31 @@ pub fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
     };
     let number = digits.iter().try_fold(0, add).filter(|_| !digits.is_empty());
     number.filter(|&number| !is_negative || number == 0).ok_or(Error::InvalidCursor)
+}
+
+/// Identifies the order of hashes in this process.
+fn cursor_tag() -> u64 {
+    element_hash(b"cursor tag") >> (u64::BITS - TAG_BITS)
+}
+
+/// Returns the position at which HSCAN, SSCAN or ZSCAN continues. That is the start for a cursor of another process.
+///
+/// # Errors
+/// The cursor is invalid. A replica redirects the cursor of another process to the primary.
+pub fn scan_position(cx: &mut Cx<'_>, text: &[u8]) -> Result<u64, Error> {
+    let cursor = parse_scan_cursor(text)?;
+    if cursor == 0 || cursor >> CURSOR_BITS == cursor_tag() {
+        return Ok(cursor % (1 << CURSOR_BITS));
+    }
+    // A client that spreads its reads over several nodes would otherwise start over for ever. A gateway does not do that.
+    if let Some(slot) = cx.slot
+        && cx.session.link().is_none()
+        && route::reads_replica(cx.hub, cx.session, cx.command, slot)
+        && let AdmitError::Rejected(redirect) = route::not_served_here(cx.hub, cx.worker, cx.session, slot)
+    {
+        return Err(redirect);
+    }
+    Ok(0)
 }
 
 /// Options of HSCAN, SSCAN and ZSCAN, which are parsed only if the key exists.
@@ -95,10 +129,11 @@ impl<'a> ScanOptions<'a> {
 
 /// Writes the reply of a scan step.
 ///
-/// `step` writes the elements, and returns the next cursor and the number of replies that it has written.
+/// `step` writes the elements, and returns the next position and the number of replies that it has written.
 pub fn write_scan(reply: &mut Reply, step: impl FnOnce(&mut Reply) -> (u64, usize)) {
     let mark = reply.mark();
-    let (cursor, written) = step(reply);
+    let (position, written) = step(reply);
+    let cursor = if position == 0 { 0 } else { cursor_tag() << CURSOR_BITS | position };
     let elements = reply.split_off(mark);
     reply.array(2);
     reply.bulk_integer(cursor as i64);

@@ -11,13 +11,13 @@
 //! ```text
 //! bits   content
 //!   14   hash slot
-//!   10   epoch: the version of the slot table at which the owner received the slot, modulo 1024
+//!   10   epoch: changes when another process serves the slot; modulo 1024
 //!   29   position in the slot, see `store/index/position.rs`; 0 at its start, and then the epoch is 0 too
 //! ```
 //! These are 53 bits, the most that clients keep which store numbers as doubles. Proxies may add ten of their own.
 //!
 //! The gateway uses the same cursors: it sends each call to the owner of the cursor's slot. Hashes differ between
-//! nodes, so a slot whose epoch has changed starts over. Wherever slots move, no key is therefore missed.
+//! processes, so a slot whose epoch has changed starts over. Neither a migration nor a restart therefore costs a key.
 //!
 //! In a cluster, the databases 1 to 15 have one slot each, which is slot 0 in their cursors. Their only shard is locked
 //! for the whole command.
@@ -113,6 +113,8 @@ const ENTRIES_PER_LOCK_MAX: usize = 1024;
 
 const POSITION_BITS: u32 = ScanPosition::BITS;
 const EPOCH_BITS: u32 = 10;
+/// Step in which a single server's start time counts as its epoch. Two starts within 16 s differ.
+const EPOCH_STEP_MS: u64 = 16;
 const SLOT_BITS: u32 = SLOT_COUNT.ilog2();
 /// Clients that store cursors as doubles keep this many bits.
 const _: () = assert!(SLOT_BITS + EPOCH_BITS + POSITION_BITS <= f64::MANTISSA_DIGITS);
@@ -156,9 +158,10 @@ pub fn slot_of_cursor(cursor: u64) -> Slot {
     Slot::new(number as u16).expect("a remainder of SLOT_COUNT")
 }
 
-/// The table version at which the slot's owner received it; 0 outside a cluster.
-fn epoch_of(view: &RoutingView, slot: u32) -> u64 {
-    view.table.range_containing(slot as u16).map_or(0, |range| range.epoch)
+/// The table version since which the present process of its owner has a slot; `None` outside a cluster.
+fn epoch_of(view: &RoutingView, slot: u32) -> Option<u64> {
+    let range = view.table.range_containing(slot as u16)?;
+    Some(range.epoch.max(view.table.members.get(usize::from(range.owner))?.joined_at))
 }
 
 /// The first slot from `slot` on that this node does not own, or [`END`].
@@ -288,7 +291,9 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let is_from_gateway = cx.session.link().is_some() && args.get(2) == Some(OWNED);
     let options = KeyOptions::parse(args.from_index(if is_from_gateway { 3 } else { 2 }))?;
     let database_slot = cx.data.shard_map().database_slot();
-    let epoch = |slot| epoch_of(&view, database_slot.map_or(slot, |slot| slot.number().into()));
+    let own_epoch = cx.hub.process.started_ms / EPOCH_STEP_MS;
+    let epoch =
+        |slot| epoch_of(&view, database_slot.map_or(slot, |slot| slot.number().into())).unwrap_or(own_epoch);
     let from = KeyspaceCursor::decode(cursor, epoch(slot_of_cursor(cursor).number().into()));
     let owned_end = is_from_gateway.then(|| owned_until(&view, from.slot));
     if owned_end == Some(from.slot) {

@@ -5,7 +5,7 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::READONLY;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::elements::{
-    RandomCount, ScanOptions, parse_scan_cursor, write_element, write_repeated, write_scan,
+    RandomCount, ScanOptions, scan_position, write_element, write_repeated, write_scan,
 };
 use crate::command::data::hash::READ_KEY;
 use crate::resp::args::Args;
@@ -117,7 +117,7 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn hscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let cursor = parse_scan_cursor(&args[2])?;
+    let position = scan_position(cx, &args[2])?;
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let Some(hash) = cx.data.get_value::<Hash>(&key)? else {
@@ -127,7 +127,7 @@ fn hscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = ScanOptions::parse(args.from_index(3), ValueType::Hash)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;
-        let next = hash.scan(cursor, options.count, now_ms, |field, value| {
+        let next = hash.scan(position, options.count, now_ms, |field, value| {
             if !options.matches(field) {
                 return;
             }

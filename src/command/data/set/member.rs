@@ -6,7 +6,7 @@ use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RO, RW};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::elements::{ScanOptions, parse_scan_cursor, write_element, write_scan};
+use crate::command::data::elements::{ScanOptions, scan_position, write_element, write_scan};
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -231,7 +231,7 @@ fn smembers(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn sscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let cursor = parse_scan_cursor(&args[2])?;
+    let position = scan_position(cx, &args[2])?;
     let key = cx.data.key(&args[1]);
     let Some(set) = cx.data.get_value::<Set>(&key)? else {
         write_scan(cx.reply, |_| (0, 0));
@@ -240,7 +240,7 @@ fn sscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = ScanOptions::parse(args.from_index(3), ValueType::Set)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;
-        let next = set.scan(cursor, options.count, |member| {
+        let next = set.scan(position, options.count, |member| {
             if options.matches(member) {
                 write_element(reply, member);
                 written += 1;

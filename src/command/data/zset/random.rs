@@ -11,7 +11,7 @@ use crate::command::core::spec::key_spec::{ACCESS, RO};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::elements::{
-    RandomCount, ScanOptions, parse_scan_cursor, write_element, write_repeated, write_scan,
+    RandomCount, ScanOptions, scan_position, write_element, write_repeated, write_scan,
 };
 use crate::command::data::zset::{write_header, write_member, write_members};
 use crate::resp::args::Args;
@@ -132,7 +132,7 @@ fn sample(rng: &mut Rng, count: usize, len: usize) -> Vec<usize> {
 }
 
 fn zscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let cursor = parse_scan_cursor(&args[2])?;
+    let position = scan_position(cx, &args[2])?;
     let key = cx.data.key(&args[1]);
     let Some(set) = cx.data.get_value::<SortedSet>(&key)? else {
         write_scan(cx.reply, |_| (0, 0));
@@ -141,7 +141,7 @@ fn zscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = ScanOptions::parse(args.from_index(3), ValueType::SortedSet)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;
-        let next = set.scan(cursor, options.count, |member, score| {
+        let next = set.scan(position, options.count, |member, score| {
             if !options.matches(member) {
                 return;
             }

@@ -21,8 +21,8 @@ pub use crate::store::value::hash_table::bucket::BUCKET_MAX;
 use crate::store::value::hash_table::bucket::TableBucket;
 use crate::store::value::hash_table::directory::TableDirectory;
 
-/// Bits of the hash in a SCAN cursor. 48 bits survive clients that store numbers as doubles.
-const CURSOR_BITS: u32 = 48;
+/// Bits of the hash in the cursor of a scan. Clients get it with further bits, which must fit into a double.
+pub const CURSOR_BITS: u32 = 37;
 
 /// Hashes a member or field. The seed is random for each process, so clients cannot construct collisions.
 #[inline]

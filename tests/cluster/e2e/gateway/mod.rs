@@ -4,6 +4,7 @@
 mod blocking;
 mod caching;
 mod coverage;
+mod cursors;
 mod databases;
 mod failover;
 mod field_expiry;

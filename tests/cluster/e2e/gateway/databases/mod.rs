@@ -1,7 +1,7 @@
 //! The databases 1 to 15 through the gateway: each is whole on one node, and works like a single server.
 
 mod differential;
-mod moves;
+pub(super) mod moves;
 
 use super::{CROSSSLOT, Cluster, connect, key_of, list, scan_sees_all, start};
 use crate::support::client::Client;
@@ -12,7 +12,7 @@ use std::collections::HashSet;
 const DATABASES: [usize; 3] = [1, 2, 15];
 
 #[track_caller]
-fn connect_to(cluster: &Cluster, number: usize, database: usize) -> Client {
+pub(super) fn connect_to(cluster: &Cluster, number: usize, database: usize) -> Client {
     let mut client = connect(cluster, number);
     client.check(&format!("SELECT {database}"), "OK");
     client

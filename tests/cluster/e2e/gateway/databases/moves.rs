@@ -16,7 +16,7 @@ const COUNT: &str = "return redis.call('incr', 'count')";
 const COUNT_DIGEST: &str = "d2f681371ee29cde9e541cc130ed9abcf1afdafc";
 
 /// Moves a database, and waits until all nodes know its new owner.
-fn move_database(cluster: &Cluster, database: usize, number: usize) {
+pub fn move_database(cluster: &Cluster, database: usize, number: usize) {
     let id = cluster.id(number);
     cluster.connect(number).check(&format!("CLUSTER MOVE-DATABASE {database} {id}"), "OK");
     cluster.wait(&format!("database {database} is on node {number}"), || {
@@ -98,6 +98,27 @@ fn clients_follow_their_databases() {
         worker.check("RPUSH high job", "1");
         blocked.expect(r#"["high", "job"]"#);
         watcher.check_all("MULTI => OK\nSET late v => QUEUED\nEXEC => nil\nEXISTS late => 0");
+    }
+}
+
+/// The new owner knows neither the leases nor the deletions of the old one, and no reply may depend on them.
+#[test]
+fn a_move_changes_no_fill_after_a_deletion() {
+    let cluster = start(&["--cluster-replicas", "0"]);
+    move_database(&cluster, 1, 0);
+    let mut loader = connect_to(&cluster, 0, 1);
+    let mut writer = connect_to(&cluster, 2, 1);
+    loader.check("PREFIX SET guarded: DB 1 GUARD yes", "OK");
+    for owner in [0, 1] {
+        loader.check(&format!("GET guarded:{owner}"), "nil");
+        let token = loader.line(&format!("GETLEASE leased:{owner} LEASE 600000")).items()[2].text();
+        writer.check(&format!("DEL guarded:{owner} leased:{owner}"), "0");
+        move_database(&cluster, 1, owner);
+        loader.check_all(&format!(
+            "SET leased:{owner} old LEASE {token}        => nil
+             SET guarded:{owner} old PXAT 99999999999999 => OK
+             PEXPIRETIME guarded:{owner}                 => 99999999999999"
+        ));
     }
 }
 
