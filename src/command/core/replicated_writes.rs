@@ -45,6 +45,16 @@ pub struct AwaitedWrites {
     pub failovers: u32,
 }
 
+impl AwaitedWrites {
+    /// Whether all replicas have the writes. If not, the client is woken when it should ask again.
+    pub fn are_applied(&mut self, replication: &Replication, client: &Arc<Client>) -> bool {
+        replication.drop_applied(&mut self.writes);
+        let Some(at) = self.writes.last() else { return true };
+        replication.wake_when_applied(*at, client);
+        false
+    }
+}
+
 impl ReplicatedWrites {
     /// Adds a write of the current request, whose slot is still locked.
     pub fn add(&mut self, replication: &Replication, at: WritePosition) {
@@ -70,12 +80,17 @@ impl ReplicatedWrites {
         self.waits_since.is_some()
     }
 
+    /// Returns the writes that [`Self::take_awaited`] would return.
+    pub fn awaited(&self) -> Option<AwaitedWrites> {
+        self.waits_since.map(|failovers| AwaitedWrites { writes: self.recent.clone(), failovers })
+    }
+
     /// Returns the writes for which the replies since the last call must wait, if any.
     pub fn take_awaited(&mut self) -> Option<AwaitedWrites> {
-        let failovers = self.waits_since.take()?;
-        let writes = self.recent.clone();
+        let awaited = self.awaited()?;
+        self.waits_since = None;
         self.earlier.append(&mut self.recent);
-        Some(AwaitedWrites { writes, failovers })
+        Some(awaited)
     }
 
     /// Returns the number of replicas that have all writes of the connection. Unless all replicas have them, the

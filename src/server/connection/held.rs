@@ -119,9 +119,7 @@ impl HeldReplies {
         let failovers = self.0.front().map(|first| first.awaited.failovers);
         let mut start = None;
         while let Some(first) = self.0.front_mut() {
-            replication.drop_applied(&mut first.awaited.writes);
-            if let Some(at) = first.awaited.writes.last() {
-                replication.wake_when_applied(*at, client);
+            if !first.awaited.are_applied(replication, client) {
                 start = Some(first.start);
                 break;
             }

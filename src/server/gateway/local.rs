@@ -23,7 +23,7 @@ use crate::server::gateway::pending::RequestPart;
 pub fn run_locally(
     context: &mut GatewayContext<'_>,
     proto: Proto,
-    part: &RequestPart,
+    part: &mut RequestPart,
     notifier: &ReplyNotifier,
 ) -> Option<PartReply> {
     let mut session = Session::for_link(Arc::clone(&context.session.client));
@@ -52,6 +52,7 @@ pub fn run_locally(
             execute(context.worker, &mut session, &mut reply, args)
         };
         if let Some(writes) = session.replicated_writes.take() {
+            part.awaited = writes.awaited().map(Box::new);
             context.session.replicated_writes.get_or_insert_default().append(*writes);
         }
         if outcome != CommandOutcome::Done {

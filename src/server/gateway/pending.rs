@@ -11,6 +11,7 @@ use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
+use crate::command::core::replicated_writes::AwaitedWrites;
 use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::resp::reply::Reply;
@@ -43,6 +44,8 @@ pub struct RequestPart {
     /// Number of requests in `bytes`.
     pub requests: u32,
     pub state: PartState,
+    /// If it ran on this node, the writes for which the reply of another node would have waited.
+    pub awaited: Option<Box<AwaitedWrites>>,
     /// The client caches its keys, so the other node tracks them.
     pub is_cached: bool,
     /// Its client, if the other node needs that: for scripts, and for commands that the audit log may cover.
@@ -75,6 +78,7 @@ impl RequestPart {
             bytes,
             requests,
             state,
+            awaited: None,
             is_cached: false,
             caller: None,
             client: None,

@@ -568,6 +568,9 @@ impl Pipeline {
                 self.schedule_retry();
                 break;
             }
+            if self.wave_awaits_replicas(context) {
+                break;
+            }
             if self.send_next_wave(context, out.proto()) {
                 continue;
             }

@@ -29,6 +29,24 @@ impl Pipeline {
         self.barrier = true;
     }
 
+    /// Whether the next wave must wait, because replicas lack the writes of parts that ran on this node. Other nodes
+    /// wait before they reply.
+    pub(super) fn wave_awaits_replicas(&mut self, context: &GatewayContext<'_>) -> bool {
+        let Some(request) = self.pending.front_mut().filter(|_| !self.later_waves.is_empty()) else {
+            return false;
+        };
+        let replication = &context.worker.hub.replication;
+        for awaited in request.parts.iter_mut().filter_map(|part| part.awaited.as_deref_mut()) {
+            let are_applied = awaited.are_applied(replication, &context.session.client);
+            // Read last: after a failover, no replica is left, and all writes count as applied.
+            self.lease_expired |= awaited.failovers != replication.failovers() || !context.worker.is_leased();
+            if !are_applied || self.lease_expired {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Sends the next wave of the pending transaction, whose parts must be done. Returns false if there is none, or
     /// if a part has failed.
     pub(super) fn send_next_wave(&mut self, context: &mut GatewayContext<'_>, proto: Proto) -> bool {

@@ -57,6 +57,43 @@ fn transactions_are_split_by_slot() {
 }
 
 #[test]
+fn pushes_and_publications_wait_for_the_replicas_of_the_gateways_own_node() {
+    let cluster = start(&[]);
+    let mut direct = cluster.connect(0);
+    let is_own = |key: &String| !direct.cmd(&["EXISTS", key]).is_error();
+    let keys: Vec<String> = (0..).map(|index| format!("key:{index}")).filter(is_own).take(4).collect();
+    let transactions = [
+        format!("MULTI\r\nHSET {} a 1\r\nRPUSH {} id\r\nEXEC\r\n", keys[0], keys[1]),
+        format!("MULTI\r\nHSET {} a 1\r\nHSET {} a 1\r\nPUBLISH news job\r\nEXEC\r\n", keys[2], keys[3]),
+    ];
+    let mut clients = [0, 0].map(|number| connect(&cluster, number));
+    let mut subscriber = connect(&cluster, 0);
+    subscriber.check("SUBSCRIBE news", r#"["subscribe", "news", 1]"#);
+    for replica in [1, 2] {
+        cluster.signal(replica, "STOP");
+    }
+    for (client, transaction) in clients.iter_mut().zip(&transactions) {
+        client.send_raw(transaction.as_bytes());
+    }
+    cluster.wait("the first waves have run", || {
+        [0, 2, 3].into_iter().all(|at| direct.cmd(&["EXISTS", &keys[at]]).integer() == 1)
+    });
+    direct.check_all(&format!("LLEN {} => 0\nPUBLISH news earlier => 1", keys[1]));
+    subscriber.expect(r#"["message", "news", "earlier"]"#);
+
+    for replica in [1, 2] {
+        cluster.signal(replica, "CONT");
+    }
+    subscriber.expect(r#"["message", "news", "job"]"#);
+    for expected in ["OK", "QUEUED", "QUEUED", "[1, 1]"] {
+        clients[0].expect(expected);
+    }
+    for expected in ["OK", "QUEUED", "QUEUED", "QUEUED", "[1, 1, 1]"] {
+        clients[1].expect(expected);
+    }
+}
+
+#[test]
 fn requests_that_need_one_node_are_rejected_with_the_way_out() {
     let cluster = start(&[]);
     let [a, b] = [0, 1].map(|number| key_of(&cluster, number));
