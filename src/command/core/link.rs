@@ -40,6 +40,25 @@ pub struct LinkClient {
     pub is_repeating: bool,
 }
 
+/// Readings of two nodes' clocks, in Unix ms, for a value that the gateway copies from one to the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReadings {
+    pub destination_ms: u64,
+    /// Read after `destination_ms`.
+    pub source_ms: u64,
+}
+
+impl ClockReadings {
+    /// The time by which the destination's clock, which now shows `now_ms`, is ahead (R10). It includes the transmission
+    /// time. It is 0 if the readings show no difference, so that equal clocks keep all times exactly.
+    pub fn offset_ms(self, now_ms: u64) -> i64 {
+        if (self.destination_ms..=now_ms).contains(&self.source_ms) {
+            return 0;
+        }
+        now_ms.cast_signed().saturating_sub(self.source_ms.cast_signed())
+    }
+}
+
 /// Control information from the gateway. The reply is OK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkMessage<'a> {
@@ -61,6 +80,8 @@ pub enum LinkMessage<'a> {
     Cover(Option<&'a str>),
     /// Names the client of the next requests, which may get provisional replies.
     Client(LinkClient),
+    /// The times in the next RESTORE are those of another node; `None` ends that.
+    Clocks(Option<ClockReadings>),
 }
 
 impl<'a> LinkMessage<'a> {
@@ -163,6 +184,8 @@ pub struct LinkSession {
     pub slots_to_cover: Option<Box<SlotSet>>,
     /// See [`LinkMessage::Client`].
     pub client: Option<LinkClient>,
+    /// See [`LinkMessage::Clocks`].
+    pub clocks: Option<ClockReadings>,
     /// The writes for which the present WAIT waits.
     pub awaited_writes: Option<Box<ReplicatedWrites>>,
 }

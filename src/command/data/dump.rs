@@ -150,9 +150,15 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // The check before the command has counted only the compressed size of the strings.
         growth::make_room(cx, &key, expansion::of_value(&args[3]))?;
     }
-    let (value, attributes) = decode(cx, &args[3])?;
+    let clocks = cx.session.link().and_then(|link| link.clocks);
+    let offset_ms = clocks.map_or(0, |clocks| clocks.offset_ms(cx.now_ms));
+    let (value, attributes) = decode(cx, &args[3], offset_ms)?;
     let found = find_replaced(cx, &key, options)?;
-    let expires_at_ms = if options.absolute { ttl_ms } else { cx.now_ms.saturating_add(ttl_ms) };
+    let expires_at_ms = if options.absolute {
+        ttl_ms.saturating_add_signed(offset_ms)
+    } else {
+        cx.now_ms.saturating_add(ttl_ms)
+    };
     if ttl_ms > 0 && expires_at_ms <= cx.data.now_ms() {
         cx.delete_key(&key);
     } else {
@@ -183,10 +189,14 @@ fn find_replaced(cx: &mut Cx<'_>, key: &Key<'_>, options: RestoreOptions) -> Res
     if found.is_some() && !options.replace { Err(Error::BusyKey) } else { Ok(found) }
 }
 
-/// Validates and decodes a payload. Other commands may run in between, so entries must be looked up again.
-fn decode<'a>(cx: &mut Cx<'_>, payload: &'a [u8]) -> Result<(Value, Attributes<'a>), Error> {
+/// Validates and decodes a payload, and adds `offset_ms` to its times. Other commands may run in between, so entries must
+/// be looked up again.
+fn decode<'a>(cx: &mut Cx<'_>, payload: &'a [u8], offset_ms: i64) -> Result<(Value, Attributes<'a>), Error> {
     let thresholds = cx.thresholds();
-    let read = || value_dump::read(payload, &thresholds);
+    let read = || {
+        let decoded = value_dump::read(payload, &thresholds);
+        decoded.map(|(value, attributes)| (value.with_clock_offset(offset_ms), attributes))
+    };
     let is_unlocked = payload.len() >= UNLOCKED_MIN_BYTES && !cx.data.keeps_locks;
     let value = if is_unlocked { locks::without_locks(cx, read)? } else { read() };
     value.map_err(|refused| match refused {

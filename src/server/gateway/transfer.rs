@@ -18,8 +18,10 @@ use tokio::time::sleep;
 
 use crate::base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
 use crate::base::slot::Slot;
-use crate::command::cluster::gateway::{Hold, KeyTransfer, PartTarget, SourceValue, read_integer};
-use crate::command::core::link::REPLY_TOO_LARGE;
+use crate::command::cluster::gateway::{
+    Hold, KeyTransfer, PartTarget, SourceValue, TIME_REQUEST, read_integer, read_time_ms,
+};
+use crate::command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE};
 use crate::hub::cluster::counters::increment;
 use crate::resp::reply::Proto;
 use crate::server::gateway::account::{Charge, PartReply};
@@ -161,10 +163,17 @@ impl TransferRun<'_> {
         self.slot = self.transfer.destination_slot();
         // A request with a large value, or one that waits for a script, delays no other client.
         let destination = self.pool.script_upstream(upstream_key(self.pool, self.slot)?);
-        let request = self.transfer.write_request(&value, self.has_written);
+        let destination_ms = read_clock(&destination, &self.notifier).await?;
+        let clocks = ClockReadings { destination_ms, source_ms: read_clock(source, &self.notifier).await? };
+        let request = self.transfer.write_requests(&value, clocks, self.has_written);
         drop(payload);
         let _charge = Charge::new(&self.notifier.account, request.len());
-        result(&destination.send(&self.notifier, &request.into(), 1)).await.map_err(|error| match error {
+        let write = destination.send(&self.notifier, &request.into(), 2);
+        // Other clients share the upstream, and may send RESTORE themselves.
+        let mut end = Vec::new();
+        LinkMessage::Clocks(None).encode_into(&mut end);
+        drop(destination.send(&self.notifier, &end.into(), 1));
+        result(&write).await.map_err(|error| match error {
             StepError::Failed(reply) => StepError::Failed(self.transfer.write_failure(reply)),
             other => other,
         })?;
@@ -175,6 +184,12 @@ impl TransferRun<'_> {
         }
         Ok(self.transfer.success().to_vec())
     }
+}
+
+/// Returns the Unix ms by the clock of another node.
+async fn read_clock(node: &Upstream, notifier: &Rc<ReplyNotifier>) -> Result<u64, StepError> {
+    let reply = read_result(&node.send(notifier, &TIME_REQUEST.into(), 1)).await?;
+    read_time_ms(&reply).ok_or(StepError::Retry)
 }
 
 /// Checks that the source is unchanged, and removes it if necessary.

@@ -226,6 +226,7 @@ macro_rules! types {
     /// the times of consumer groups. The cost is linear in their number.
     pub fn with_clock_offset(mut self, offset_ms: i64) -> Self {
         match &mut self {
+            _ if offset_ms == 0 => {}
             Self::Hash(hash) => hash.shift_expiry(offset_ms),
             Self::Stream(stream) => stream.shift_times(offset_ms),
             Self::Str(_) | Self::List(_) | Self::Set(_) | Self::SortedSet(_) => {}

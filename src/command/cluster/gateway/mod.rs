@@ -46,7 +46,7 @@ pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk, read_int
 pub use crate::command::cluster::gateway::messages::handle_message;
 pub use crate::command::cluster::gateway::scripts::remember_scripts;
 pub use crate::command::cluster::gateway::transaction::{SplitTransaction, has_part_run};
-pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue};
+pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
 pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
 
 use crate::base::num::parse_i64;

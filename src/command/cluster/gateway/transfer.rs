@@ -3,15 +3,22 @@
 //! The source is watched, read, and written to the destination. Then a transaction removes the source, unless
 //! it has changed. In that case all steps are repeated. So a value is never lost, and there is always at least
 //! one of both keys. A copy is consistent, because its source must be unchanged after it was read.
+//!
+//! The times in a value are those of the source's clock. The destination converts them by [`ClockReadings`].
 
-use crate::base::num::parse_i64;
+use crate::base::num::{parse_i64, parse_u64};
 use crate::base::slot::{Slot, slot_in};
 use crate::command::cluster::gateway::merge::read_bulk;
+use crate::command::core::link::{ClockReadings, LinkMessage};
 use crate::command::core::options::Options;
 use crate::command::core::spec::rules::TransferRule;
 use crate::command::data::keyspace::parse_database_number;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
+use crate::resp::reply_framing::split_elements;
+
+/// Asks a node for the time of its clock.
+pub const TIME_REQUEST: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
 
 /// The value of a source key.
 #[derive(Debug, PartialEq, Eq)]
@@ -112,15 +119,23 @@ impl KeyTransfer {
         [b"WATCH".as_slice(), b"DUMP", b"PEXPIRETIME"].map(|name| encode_requests(&[&[name, &self.source]]))
     }
 
-    /// Writes the destination. `is_repeated` means that an earlier attempt has written it.
-    pub fn write_request(&self, value: &SourceValue<'_>, is_repeated: bool) -> Vec<u8> {
+    /// Two requests that write the destination. `is_repeated` means that an earlier attempt has written it.
+    pub fn write_requests(
+        &self,
+        value: &SourceValue<'_>,
+        clocks: ClockReadings,
+        is_repeated: bool,
+    ) -> Vec<u8> {
         let expires_at = value.expires_at_ms.to_string();
         let mut words: Vec<&[u8]> =
             vec![b"RESTORE".as_slice(), &self.destination, expires_at.as_bytes(), value.payload, b"ABSTTL"];
         if self.replaces || is_repeated {
             words.push(b"REPLACE");
         }
-        encode_requests(&[&words])
+        let mut bytes = Vec::new();
+        LinkMessage::Clocks(Some(clocks)).encode_into(&mut bytes);
+        OwnedArgs::from_slices(&words).as_args().encode_into(&mut bytes);
+        bytes
     }
 
     /// A transaction of three requests that fails if the source has changed since it was read. It removes the
@@ -149,6 +164,13 @@ impl KeyTransfer {
     }
 }
 
+/// Returns the Unix ms in a reply to [`TIME_REQUEST`].
+pub fn read_time_ms(reply: &[u8]) -> Option<u64> {
+    let [seconds, microseconds] = split_elements(reply)?[..] else { return None };
+    let number = |element: &[u8]| parse_u64(read_bulk(element)?);
+    number(seconds)?.checked_mul(1000)?.checked_add(number(microseconds)? / 1000)
+}
+
 /// Returns whether a request names a database other than `db`, or an invalid one.
 pub(super) fn names_other_database(rule: TransferRule, args: Args<'_>, db: usize) -> bool {
     let is_other = |text: &[u8]| parse_i64(text) != Some(db as i64);
@@ -170,7 +192,7 @@ fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::{KeyTransfer, SourceValue};
+    use super::{ClockReadings, KeyTransfer, SourceValue};
     use crate::command::core::spec::rules::TransferRule;
     use crate::resp::args::OwnedArgs;
     use crate::resp::error::Error;
@@ -193,7 +215,8 @@ mod tests {
         ] {
             let transfer = transfer(rule, line).expect("a valid command");
             for is_repeated in [false, true] {
-                let request = transfer.write_request(&value, is_repeated);
+                let clocks = ClockReadings { destination_ms: 1, source_ms: 1 };
+                let request = transfer.write_requests(&value, clocks, is_repeated);
                 let request = String::from_utf8_lossy(&request);
                 assert!(request.contains("$1\r\nb\r\n$1\r\n0\r\n$3\r\nabc\r\n$6\r\nABSTTL"), "{request}");
                 assert_eq!(request.contains("REPLACE"), replaces || is_repeated, "{line}");

@@ -1,11 +1,13 @@
-//! RENAME, RENAMENX and COPY through the gateway, with keys on different nodes.
+//! RENAME, RENAMENX, COPY and MOVE through the gateway, with keys on different nodes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use crate::support::client::Client;
 use crate::support::server::SetOnDrop;
 
+use super::databases::moves::move_database;
 use super::{connect, key_of, list, owner, start};
 
 #[test]
@@ -43,6 +45,58 @@ fn keys_are_renamed_and_copied_between_all_nodes() {
              EXISTS {from} => 0
              DEL {to} => 1"
         ));
+    }
+}
+
+/// Makes a key of each kind that has times: a string, a hash with a field TTL, and a stream with a pending entry.
+fn write_timed_keys(client: &mut Client, tag: &str) {
+    client.check_all(&format!(
+        "SET {tag}string v EX 1800 STALE 1800 => OK
+         HSET {tag}hash f v                   => 1
+         HEXPIRE {tag}hash 1800 FIELDS 1 f    => [1]
+         XADD {tag}stream 1-1 f v             => \"1-1\"
+         XGROUP CREATE {tag}stream group 0    => OK"
+    ));
+    assert!(!client.line(&format!("XREADGROUP GROUP group worker STREAMS {tag}stream >")).is_error());
+}
+
+/// The times of these keys must be those of [`write_timed_keys`], within a small part of the clocks' difference.
+#[track_caller]
+fn check_timed_keys(client: &mut Client, tag: &str) {
+    let key_ttl = client.line(&format!("TTL {tag}string")).integer();
+    let field_ttl = client.line(&format!("HTTL {tag}hash FIELDS 1 f")).items()[0].integer();
+    let pending = client.line(&format!("XPENDING {tag}stream group - + 1"));
+    let idle = pending.items()[0].items()[2].integer() / 1000;
+    let errors = [key_ttl - 1800, field_ttl - 1800, idle];
+    assert!(errors.iter().all(|seconds| seconds.abs() < 600), "the times are wrong by {errors:?} s");
+}
+
+#[test]
+fn times_are_converted_between_the_clocks_of_two_nodes() {
+    let cluster = start(&["--cluster-replicas", "0", "--enable-debug-command", "yes"]);
+    move_database(&cluster, 1, 1);
+    cluster.connect(1).check("DEBUG ADVANCE-CLOCK 3600000", "OK");
+    let [ahead, behind] = [1, 2].map(|number| format!("{{{}}}", key_of(&cluster, number)));
+    let kinds = ["string", "hash", "stream"];
+    let mut client = connect(&cluster, 0);
+    write_timed_keys(&mut client, &behind);
+    for (command, reply) in [("RENAME", "OK"), ("RENAMENX", "1")] {
+        for (from, to) in [(&behind, &ahead), (&ahead, &behind)] {
+            for kind in kinds {
+                client.check(&format!("{command} {from}{kind} {to}{kind}"), reply);
+            }
+            check_timed_keys(&mut client, to);
+        }
+    }
+    for kind in kinds {
+        client.check_all(&format!("COPY {behind}{kind} {ahead}{kind} => 1\nMOVE {behind}{kind} 1 => 1"));
+    }
+    check_timed_keys(&mut client, &ahead);
+    client.check("SELECT 1", "OK");
+    check_timed_keys(&mut client, &behind);
+    for state in ["stale", "miss"] {
+        cluster.connect(1).check("DEBUG ADVANCE-CLOCK 2400000", "OK");
+        assert_eq!(client.line(&format!("GETLEASE {behind}string")).items()[0].text(), state);
     }
 }
 
