@@ -47,6 +47,9 @@ pub async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                 if changed.is_err() {
                     return;
                 }
+                // A process that the cluster has declared dead joins again at once, and keeps its subscribers.
+                let has_departed = node.local().has_left() && !is_member(&node);
+                node.hub().pubsub.set_departed(has_departed, &node.hub().clients);
                 sync_queues(&node, &mut queues);
                 shared.set_budgets(
                     queues.iter().map(|(id, queue)| (*id, Arc::clone(&queue.byte_budget))).collect(),
@@ -71,11 +74,15 @@ pub async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
     }
 }
 
+/// Whether the slot table lists this process as present. Other nodes exchange messages only with such a one.
+fn is_member(node: &Node) -> bool {
+    node.ownership().table().current_member(node.id(), node.incarnation()).is_some()
+}
+
 /// Opens a queue to each other member, and closes those to former members.
 fn sync_queues(node: &Arc<Node>, queues: &mut BTreeMap<NodeId, PeerQueue>) {
     let table = node.ownership().table();
-    // Other nodes refuse messages of a process that is not a member.
-    let is_member = table.current_member(node.id(), node.incarnation()).is_some();
+    let is_member = is_member(node);
     let is_receiver = |id: NodeId| {
         is_member && id != node.id() && table.member(id).is_some_and(|member| member.is_present())
     };

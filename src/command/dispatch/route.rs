@@ -15,7 +15,7 @@ use crate::command::core::keys;
 use crate::command::core::link::Refusal;
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
-use crate::command::core::spec::flags::{BLOCKING, MAY_REPLICATE, READONLY, WRITE};
+use crate::command::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
 use crate::command::core::spec::rules::{GatewayRule, MultiRule};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::hub::Hub;
@@ -52,7 +52,7 @@ pub fn admit(
         return Ok(None);
     }
     let slot = match data_scope(worker, session, command, args) {
-        Ok(DataScope::Nothing) => return Ok(None),
+        Ok(DataScope::Nothing) => return admit_without_data(worker, session, command, args),
         Ok(DataScope::Node) if covers_cluster(session, command) => return Err(AdmitError::Remote(None)),
         Ok(DataScope::Node) => None,
         Ok(DataScope::Slot(slot)) => Some(slot),
@@ -85,6 +85,32 @@ pub fn admit(
         }
         _ => Ok(slot),
     }
+}
+
+/// Admits a command that accesses no data. A node that has left its cluster sends publications to a member.
+pub(in crate::command) fn admit_without_data(
+    worker: &mut WorkerLocal,
+    session: &mut Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<Option<Slot>, AdmitError> {
+    if !worker.hub.pubsub.has_departed() {
+        return Ok(None);
+    }
+    let publishes = |command: &Command| command.spec.has(PUBSUB | MAY_REPLICATE);
+    let must_leave = match &session.transaction {
+        None => publishes(command),
+        Some(transaction) if session.via_gateway() && command.spec.multi == MultiRule::Exec => {
+            transaction.queue.iter().any(|(command, _)| publishes(command))
+        }
+        Some(_) => false,
+    };
+    if !must_leave {
+        return Ok(None);
+    }
+    // Cluster clients choose the node by the channel. The gateway takes one node for all, which keeps their order.
+    let slot = args.get(1).filter(|_| !session.via_gateway()).map_or(Slot::FIRST, slot_of);
+    Err(not_served_here(&worker.hub, &mut worker.state, session, slot))
 }
 
 /// Returns whether this node sends a client's command to the owners of all slots.

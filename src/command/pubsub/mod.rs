@@ -15,7 +15,13 @@ use std::sync::Arc;
 
 use crate::command::core::session::{ReplyMode, Session};
 use crate::hub::Hub;
+use crate::resp::error::Error;
 use crate::resp::reply::Reply;
+
+/// The error of a node that [has departed](crate::hub::pubsub::PubSub::has_departed).
+const DEPARTED: Error = Error::Fixed(
+    "CLUSTERDOWN This node has left its cluster, so it exchanges no messages with the others; use another node",
+);
 
 /// Ends all subscriptions of a session without a reply.
 pub fn unsubscribe_all(hub: &Hub, session: &mut Session) {

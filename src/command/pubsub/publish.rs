@@ -6,6 +6,7 @@ use crate::command::core::spec::flags::{FAST, Flags, LOADING, MAY_REPLICATE, PUB
 use crate::command::core::spec::key_spec::{KeySpec, NOT_KEY};
 use crate::command::core::spec::rules::{ChannelArgs, GatewayRule};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::pubsub::DEPARTED;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -40,6 +41,10 @@ pub const COMMANDS: &[Spec] = &[
 const FLAGS: Flags = PUBSUB | LOADING | STALE | FAST | MAY_REPLICATE;
 
 fn publish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    // A script or transaction could not be redirected.
+    if cx.hub.pubsub.has_departed() {
+        return Err(DEPARTED);
+    }
     let limits = cx.worker.config().client_output_buffer_limit;
     let receivers = cx.hub.pubsub.publish(&args[1], &args[2], &limits, cx.now_ms);
     cx.hub.pubsub.forward.publish(&args[1], &args[2]);

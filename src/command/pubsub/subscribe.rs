@@ -11,7 +11,7 @@ use crate::command::core::spec::rules::{ChannelArgs, GatewayRule, SentinelRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::command::data::elements::checked_pattern;
 use crate::command::dispatch::locks;
-use crate::command::pubsub::{deliver_queued, push_reply};
+use crate::command::pubsub::{DEPARTED, deliver_queued, push_reply};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::pubsub::SubscriptionKind;
@@ -105,8 +105,7 @@ fn check_anonymous(cx: &Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn subscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_anonymous(cx, args)?;
-    subscribe_to(cx, args, SubscriptionKind::Channel);
-    Ok(())
+    subscribe_to(cx, args, SubscriptionKind::Channel)
 }
 
 fn psubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -114,8 +113,7 @@ fn psubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     for pattern in args.iter() {
         checked_pattern(pattern).map(drop)?;
     }
-    subscribe_to(cx, args, SubscriptionKind::Pattern);
-    Ok(())
+    subscribe_to(cx, args, SubscriptionKind::Pattern)
 }
 
 fn ssubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -123,8 +121,7 @@ fn ssubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.data.keeps_locks {
         return Err(Error::Fixed("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    subscribe_to(cx, args, SubscriptionKind::Shard);
-    Ok(())
+    subscribe_to(cx, args, SubscriptionKind::Shard)
 }
 
 fn unsubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -142,7 +139,12 @@ fn sunsubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
+fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Result<(), Error> {
+    let pubsub = cx.hub.subscriptions_of(&cx.session.client);
+    // Many clients ignore the error when they subscribe again after a disconnect, so the connection closes, too.
+    if pubsub.close_if_departed(&cx.session.client) {
+        return Err(DEPARTED);
+    }
     let word = match kind {
         SubscriptionKind::Channel => "subscribe",
         SubscriptionKind::Pattern => "psubscribe",
@@ -157,6 +159,9 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
         }
         confirm(cx, word, Some(name), kind);
     }
+    // The node may have departed since the first check.
+    pubsub.close_if_departed(&cx.session.client);
+    Ok(())
 }
 
 /// Starts or ends a subscription. If that may turn keyspace events on or off, it locks all shards. A

@@ -99,6 +99,8 @@ pub mod signal {
     pub const OVERFLOW: u32 = 1 << 4;
     /// The client was idle for longer than `timeout`: close unless a request is in progress.
     pub const IDLE: u32 = 1 << 5;
+    /// Read no further request, and close after the replies to the present ones.
+    pub const CLOSE: u32 = 1 << 6;
 }
 
 /// [`Client::last_command`] before the first command.

@@ -10,12 +10,14 @@
 //! [`Client`] counts its subscriptions, and its session knows their names.
 //!
 //! - `channels`, `patterns`: subscribers by channel and by pattern
+//! - `departure`: disconnects the subscribers of a node that has left its cluster
 //! - `slot_loss`: ends subscriptions to shard channels of lost slots
 //! - [`forward`]: messages from and to other nodes
 //! - [`keyspace_events`]: changes of keys, and their listeners
 //! - [`keyspace_notifications`]: publishes these changes
 
 mod channels;
+mod departure;
 pub mod forward;
 pub mod keyspace_events;
 pub mod keyspace_notifications;
@@ -23,7 +25,7 @@ mod patterns;
 mod slot_loss;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
@@ -76,6 +78,8 @@ pub struct PubSub {
     event_hook: Option<EventSubscriberHook>,
     /// Indexed by worker.
     wake_queues: Box<[WakeQueue]>,
+    /// See [`Self::has_departed`].
+    has_departed: AtomicBool,
     clients: AtomicUsize,
     published: AtomicU64,
     delivered: AtomicU64,

@@ -278,6 +278,9 @@ impl Connection {
         if signals & signal::DRAIN != 0 {
             self.movable.draining = true;
         }
+        if signals & signal::CLOSE != 0 {
+            self.movable.input_ended = true;
+        }
         if signals & signal::RESUME != 0 {
             self.end_pause();
         }

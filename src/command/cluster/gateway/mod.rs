@@ -59,7 +59,9 @@ use crate::command::core::session::Session;
 use crate::command::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
 use crate::command::core::spec::rules::{GatewayRule, MultiRule, NodeMerge};
 use crate::command::data::keyspace::{existing_database, parse_database_number};
-use crate::command::dispatch::route::{AdmitError, DataScope, data_scope, needs_one_node};
+use crate::command::dispatch::route::{
+    AdmitError, DataScope, admit_without_data, data_scope, needs_one_node,
+};
 use crate::config::Config;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -115,7 +117,8 @@ pub(in crate::command) fn admit(
         {
             return Err(AdmitError::Remote(None));
         }
-        Ok(DataScope::Nothing | DataScope::Node) => return Ok(None),
+        Ok(DataScope::Nothing) => return admit_without_data(worker, session, command, args),
+        Ok(DataScope::Node) => return Ok(None),
         Err(_) if matches!(command.spec.gateway, GatewayRule::EachSlot(_) | GatewayRule::TwoSlots(_)) => {
             return Err(AdmitError::Remote(None));
         }

@@ -107,9 +107,12 @@ impl SplitTransaction {
         let first_target =
             queue().find_map(|(command, args)| target_of(command, args)).ok_or(Error::GatewayCrossSlot)?;
         // Publications leave from this node, so that the client's later ones cannot overtake them. A node that has
-        // left the cluster is no target.
-        let publisher =
-            view.table.member(view.node_id).map_or(first_target, |member| PartTarget::Node(member.id));
+        // left the cluster or has stopped is no target.
+        let publisher = view
+            .table
+            .member(view.node_id)
+            .filter(|member| member.is_present())
+            .map_or(first_target, |member| PartTarget::Node(member.id));
         let mut parts = Parts::default();
         let mut sources = Vec::with_capacity(transaction.queue.len());
         for (command, args) in queue() {

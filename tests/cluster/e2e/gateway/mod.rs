@@ -6,6 +6,7 @@ mod caching;
 mod coverage;
 mod cursors;
 mod databases;
+mod departed;
 mod failover;
 mod field_expiry;
 mod fills;
