@@ -7,6 +7,8 @@
 //!   replicas that it lacks are attached one after the other.
 //! - Slots differ in size, so a node may run out of memory below its bound. The others then take a few slots more.
 //!
+//! [`place_by_primary`] is the alternative for clients that read from replicas.
+//!
 //! The result depends on the arguments alone. It takes O(slots), plus
 //! O(candidates) for each stripe whose replicas change.
 
@@ -24,6 +26,8 @@ const SHORT_STRIPE_SLOTS: usize = 4;
 const SHORT_STRIPES_FROM: usize = 33;
 /// While some nodes have no memory left, the others may exceed their number of replica slots by 1/32.
 const OVERFLOW_DIVISOR: u32 = 32;
+/// If all slots of a primary have the same replicas, a node may exceed its number of replica slots by 1/2.
+const BY_PRIMARY_OVERFLOW_DIVISOR: u32 = 2;
 
 /// Whether present replicas move from nodes above their limit to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +89,44 @@ pub fn place_replicas(
         }
     }
     placed
+}
+
+/// As [`place_replicas`], but all slots of an owner get the same replicas: the next nodes in a ring in which the zones
+/// alternate. Returns `None` if that would overload a node, because the weights differ too much.
+pub fn place_by_primary(
+    owners: &[u16],
+    candidates: &[Candidate],
+    count: usize,
+) -> Option<Vec<[u16; REPLICAS_MAX]>> {
+    let mut placement = Placement::new(candidates, count.min(REPLICAS_MAX), STRIPE_SLOTS as u32);
+    let mut ring: Vec<u16> = (0..candidates.len() as u16).collect();
+    ring.sort_by_cached_key(|index| {
+        let zone = placement.zone(*index);
+        let earlier = candidates[..usize::from(*index)].iter();
+        (earlier.filter(|other| other.zone == zone && other.weight > 0).count(), zone)
+    });
+    let mut by_owner = vec![[NO_OWNER; REPLICAS_MAX]; candidates.len()];
+    for (at, &owner) in ring.iter().enumerate() {
+        let slots = owners.iter().filter(|other| **other == owner).count() as u32;
+        let present = [NO_OWNER; REPLICAS_MAX];
+        let mut part = Part { start: 0, slots, position: 0, owner, present, replicas: Vec::new() };
+        while part.replicas.len() < placement.count {
+            let needs_new_zone = placement.needs_new_zone(&part);
+            let mut following = ring[at..].iter().chain(&ring[..at]).copied();
+            let Some(next) = following.find(|index| placement.is_possible(&part, *index, needs_new_zone))
+            else {
+                break;
+            };
+            placement.nodes[usize::from(next)].load += slots;
+            part.replicas.push(next);
+        }
+        part.replicas.sort_unstable();
+        by_owner[usize::from(owner)][..part.replicas.len()].copy_from_slice(&part.replicas);
+    }
+    let fits = |node: &Node| node.load <= node.limit + node.limit / BY_PRIMARY_OVERFLOW_DIVISOR;
+    let replicas_of =
+        |owner: &u16| by_owner.get(usize::from(*owner)).copied().unwrap_or([NO_OWNER; REPLICAS_MAX]);
+    placement.nodes.iter().all(fits).then(|| owners.iter().map(replicas_of).collect())
 }
 
 /// Consecutive slots of a stripe with the same owner and the same present replicas.
@@ -212,18 +254,21 @@ impl Placement {
         other_zones.clone().filter(has_replica).count() < other_zones.count().min(self.count)
     }
 
+    /// Whether a node may be the next replica of a part.
+    fn is_possible(&self, part: &Part, index: u16, needs_new_zone: bool) -> bool {
+        let has_copy =
+            |zone: u64| part.replicas.iter().chain([&part.owner]).any(|index| self.zone(*index) == zone);
+        self.nodes
+            .get(usize::from(index))
+            .is_some_and(|node| node.weight > 0 && !(needs_new_zone && has_copy(node.zone)))
+            && index != part.owner
+            && !part.replicas.contains(&index)
+    }
+
     /// Chooses the next replica of a part among the present ones or all nodes.
     fn best_choice(&self, part: &Part, is_present: bool) -> Option<Choice> {
         let needs_new_zone = self.needs_new_zone(part);
-        let has_copy =
-            |zone: u64| part.replicas.iter().chain([&part.owner]).any(|index| self.zone(*index) == zone);
-        let is_possible = |index: &u16| {
-            self.nodes
-                .get(usize::from(*index))
-                .is_some_and(|node| node.weight > 0 && !(needs_new_zone && has_copy(node.zone)))
-                && *index != part.owner
-                && !part.replicas.contains(index)
-        };
+        let is_possible = |index: &u16| self.is_possible(part, *index, needs_new_zone);
         let choice = |(rank, index): (usize, u16)| {
             let node = &self.nodes[usize::from(index)];
             let is_new = !part.present.contains(&index);
@@ -288,7 +333,9 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, proptest};
 
-    use super::{Candidate, NO_OWNER, REPLICAS_MAX, Rebalance, SLOT_COUNT, place_replicas, placement};
+    use super::{
+        Candidate, NO_OWNER, REPLICAS_MAX, Rebalance, SLOT_COUNT, place_by_primary, place_replicas, placement,
+    };
     use crate::base::rng::Rng;
 
     const NONE: [u16; REPLICAS_MAX] = [NO_OWNER; REPLICAS_MAX];
@@ -368,6 +415,29 @@ mod tests {
             }
             assert_eq!(place_replicas(&owners, &candidates, count, &placed, NOW), placed, "{name}");
         }
+    }
+
+    #[test]
+    fn primaries_get_whole_replicas_unless_that_overloads_a_node() {
+        for (nodes, zones, count) in
+            [(2, 1, 1), (3, 3, 1), (3, 1, 2), (6, 3, 1), (9, 3, 2), (10, 1, 3), (10, 2, 1)]
+        {
+            let name = format!("{nodes} nodes in {zones} zones, {count} replicas");
+            let mut candidates = candidates(nodes, zones);
+            candidates.sort_by_key(|candidate| candidate.zone);
+            let owners = placement::place(&[], &candidates);
+            let placed = place_by_primary(&owners, &candidates, count).expect("equal weights");
+            assert_eq!(owners.iter().zip(&placed).collect::<BTreeSet<_>>().len(), nodes as usize, "{name}");
+            let fair = SLOT_COUNT.div_ceil(nodes as usize) * count;
+            assert!(loads(nodes as usize, &placed).iter().all(|load| *load <= fair), "{name}");
+            for (owner, places) in owners.iter().zip(&placed) {
+                assert_eq!(replicas(places).count(), count, "{name}");
+                assert_eq!(zones_of(&candidates, *owner, places), (count + 1).min(zones as usize), "{name}");
+            }
+        }
+        let mut unequal = candidates(4, 1);
+        unequal[0].weight = 2;
+        assert_eq!(place_by_primary(&placement::place(&[], &unequal), &unequal, 1), None);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::base::slot::{SLOT_COUNT, Slot};
 use crate::cluster::databases;
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::{Candidate, NO_OWNER};
-use crate::cluster::replica_placement::{Rebalance, place_replicas};
+use crate::cluster::replica_placement::{Rebalance, place_by_primary, place_replicas};
 use crate::cluster::slot_set::SlotSet;
 
 /// Indices into [`SlotTable::members`]. Unused places have [`NO_OWNER`].
@@ -72,6 +72,18 @@ impl SlotTable {
 }
 
 impl ReplicaPlan<'_> {
+    /// Gives all hash slots of a primary the same replicas, because some clients keep one list of them for each primary.
+    /// The plan stays as it is while slots have to move, or if a node would be overloaded.
+    pub fn group_by_primary(&mut self) {
+        let owners = &self.table.owners()[..SLOT_COUNT];
+        let count = usize::from(self.table.replicas);
+        if self.table.target_owners().starts_with(owners)
+            && let Some(grouped) = place_by_primary(owners, &self.table.replica_candidates(), count)
+        {
+            self.wanted[..SLOT_COUNT].copy_from_slice(&grouped);
+        }
+    }
+
     /// Slots of which a member should be a replica.
     pub fn slots_of(&self, replica: NodeId) -> SlotSet {
         let Some(index) = self.table.index_of(replica) else { return SlotSet::default() };

@@ -25,8 +25,10 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 
-/// The parameters that must stay the same for a key whose slot moves. In a cluster, CONFIG SET changes them at all nodes.
-const AGREED: [&str; 5] = [
+/// The parameters that must stay the same for a key whose slot moves, or that place its replicas. In a cluster, CONFIG SET
+/// changes them at all nodes.
+const AGREED: [&str; 6] = [
+    "cluster-announce-replicas",
     "cluster-write-acks",
     "maxmemory-policy",
     "min-replicas-max-lag",

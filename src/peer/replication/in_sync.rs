@@ -203,7 +203,10 @@ impl InSyncSets {
     }
 
     fn plan(&mut self) -> SlotSet {
-        let plan = self.table.replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
+        let mut plan = self.table.replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
+        if self.node.hub().config.load().cluster_announce_replicas && self.out_of_memory.is_empty() {
+            plan.group_by_primary();
+        }
         for replica in self.replicas.values_mut() {
             (replica.joins, replica.leaves) = Default::default();
         }

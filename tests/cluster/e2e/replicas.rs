@@ -1,5 +1,6 @@
 //! Nodes with one replica of each slot: a dead node costs no key, and a node that stops hands its slots over at once.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -287,4 +288,25 @@ fn other_nodes_take_the_replicas_for_which_one_has_no_memory() {
     });
     assert!(cluster.output().contains("the other node is full"), "{}", cluster.output());
     assert_eq!(cluster.key_count(), 50_000);
+}
+
+/// Valkey GLIDE keeps one list of replicas for each primary.
+#[test]
+fn all_slots_of_a_primary_have_the_same_announced_replica() {
+    let mut cluster = start(3, &[]);
+    let wait_for_ring = |cluster: &Cluster| {
+        cluster.wait("each node is the only replica of another one", || {
+            let slots = cluster.connect(0).line("CLUSTER SLOTS");
+            let ids = |range: &Frame| range.items()[2..].iter().map(|node| node.items()[2].text()).collect();
+            let copies: BTreeSet<Vec<String>> = slots.items().iter().map(ids).collect();
+            let replicas: BTreeSet<&String> = copies.iter().filter_map(|nodes| nodes.get(1)).collect();
+            copies.iter().all(|nodes| nodes.len() == 2)
+                && [copies.len(), replicas.len()] == [cluster.len(); 2]
+        });
+    };
+    cluster.connect(0).check("CONFIG SET cluster-announce-replicas yes", "OK");
+    wait_for_ring(&cluster);
+    cluster.join();
+    cluster.wait_ok();
+    wait_for_ring(&cluster);
 }

@@ -31,7 +31,7 @@ fn replicas_are_listed() {
         let mut client = nodes[0].connect(resp3);
         let primaries_only = client.line("CLUSTER SLOTS");
         assert!(primaries_only.items().iter().all(|range| range.items().len() == 3));
-        client.check("CONFIG SET cluster-announce-replicas yes", "OK");
+        nodes[0].hub.config.set(&[(b"cluster-announce-replicas", b"yes")]).expect("a valid value");
         let with_replicas = client.line("CLUSTER SLOTS");
         for range in with_replicas.items() {
             let range = range.items();
@@ -40,7 +40,7 @@ fn replicas_are_listed() {
             let listed = range.get(3).map(|replica| replica.items()[1].integer());
             assert_eq!(listed, is_replicated.then_some(port.into()));
         }
-        client.check("CONFIG SET cluster-announce-replicas no", "OK");
+        nodes[0].hub.config.set(&[(b"cluster-announce-replicas", b"no")]).expect("a valid value");
         assert_eq!(client.line("CLUSTER SLOTS"), primaries_only);
 
         let lines = client.line(&format!("CLUSTER REPLICAS {}", id(0)));
