@@ -207,6 +207,14 @@ impl WorkerLocal {
         !self.state.is_cluster_member || !self.state.touched_data || self.is_leased()
     }
 
+    /// Returns whether the lease is about to end, or has ended less than `gateway-hold-timeout` ago.
+    pub fn awaits_lease(&self) -> bool {
+        let router = &self.hub.cluster.router;
+        let now_ns = self.state.clock.boot_ns();
+        let timeout_ns = self.state.config().gateway_hold_ms() * 1_000_000;
+        !router.has_lasting_lease(now_ns) && router.is_leased(now_ns.saturating_sub(timeout_ns))
+    }
+
     /// Returns whether the node holds its lease now.
     #[inline]
     pub fn is_leased(&self) -> bool {

@@ -73,7 +73,7 @@ pub(super) fn held_bytes(
 ) -> Result<usize, UnknownOutcome> {
     let Some(replies) = held else { return Ok(0) };
     let client = &session.client;
-    let start = if session.serves_gateway() && awaits_lease(worker) {
+    let start = if session.serves_gateway() && worker.awaits_lease() {
         worker.hub.cluster.wake_when_resumed(client);
         Ok(replies.0.front().map(|first| first.start))
     } else {
@@ -89,14 +89,6 @@ pub(super) fn held_bytes(
         *held = None;
     }
     Ok(start.map_or(0, |start| reply.bytes_since(start).min(reply.pending_bytes())))
-}
-
-/// Whether the lease is about to end, or has ended less than `gateway-hold-timeout` ago.
-fn awaits_lease(worker: &WorkerLocal) -> bool {
-    let router = &worker.hub.cluster.router;
-    let now_ns = worker.state.clock.boot_ns();
-    let timeout_ns = worker.state.config().gateway_hold_ms() * 1_000_000;
-    !router.has_lasting_lease(now_ns) && router.is_leased(now_ns.saturating_sub(timeout_ns))
 }
 
 impl HeldReplies {

@@ -37,6 +37,11 @@ impl Pipeline {
         };
         let replication = &context.worker.hub.replication;
         for awaited in request.parts.iter_mut().filter_map(|part| part.awaited.as_deref_mut()) {
+            // As a held reply, the transaction must survive an election.
+            if context.worker.awaits_lease() {
+                context.worker.hub.cluster.wake_when_resumed(&context.session.client);
+                return true;
+            }
             let are_applied = awaited.are_applied(replication, &context.session.client);
             // Read last: after a failover, no replica is left, and all writes count as applied.
             self.lease_expired |= awaited.failovers != replication.failovers() || !context.worker.is_leased();
