@@ -108,6 +108,7 @@
 //! - a replica has diverged: `peer/replication/anti_entropy.rs`
 //! - a node restarts with its snapshot: `cluster/slot_table/membership.rs` decides, `peer/slots/restore.rs` executes
 //! - whether a node may drain, restart or stop now: `cluster/forecast`
+//! - a second process with the id of a node: `peer/control/doubles.rs`
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
 //! # Glossary

@@ -66,7 +66,7 @@ use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
 
 /// Runs the server until shutdown; SIGHUP calls `reopen_log`, and reloads users and certificates.
-/// The error is one line with the reason why the start failed.
+/// The error is one line with the reason why the start failed, or why the process had to stop.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
     allocator::set_page_release(allocator::PageRelease::Delayed);
     // This precedes the warnings, one of which advises removing the file.
@@ -132,7 +132,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     drop(http);
     hub.record_floods(true);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());
-    ended
+    hub.shutdown_signal.failure().map_or(ended, |reason| Err(anyhow::Error::msg(reason)))
 }
 
 /// Logs the settings that matter to an operator at the start.

@@ -27,6 +27,8 @@ pub struct ShutdownSignal {
     level: AtomicU8,
     /// Source of the request, for the log.
     source: Mutex<String>,
+    /// See [`Self::fail`].
+    failure: Mutex<Option<String>>,
     changed: Notify,
 }
 
@@ -47,6 +49,17 @@ impl ShutdownSignal {
         };
         self.level.fetch_max(level, Ordering::AcqRel);
         self.changed.notify_waiters();
+    }
+
+    /// Requests an immediate shutdown, after which the process exits with this error.
+    pub fn fail(&self, reason: String) {
+        *self.failure.lock() = Some(reason);
+        self.request(ShutdownMode::Immediate, "error");
+    }
+
+    /// The reason given to [`Self::fail`].
+    pub fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
     }
 
     /// Aborts a graceful shutdown. False if none is requested, or if it can no longer be aborted.

@@ -17,7 +17,7 @@ use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{TableChange, TableVersion};
 use crate::hub::cluster::links::Link;
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
-use crate::peer::control::recovery;
+use crate::peer::control::{doubles, recovery};
 use crate::peer::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse, decode_table};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::net::BoxFuture;
@@ -41,6 +41,10 @@ impl RpcServer {
 }
 
 impl RequestHandler for RpcServer {
+    fn admits(&self, from: &PeerHello) -> BoxFuture<'static, bool> {
+        Box::pin(doubles::admit(Arc::clone(&self.node), from.process(), from.peer_addr))
+    }
+
     fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {
         self.node.hub().cluster.gateway_links.reserve()
     }

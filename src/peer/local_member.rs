@@ -16,6 +16,8 @@ pub struct LocalMember {
     incarnation: u64,
     properties: RwLock<Member>,
     status_reason: Mutex<String>,
+    /// [`Member::joined_at`] of the earlier process that is known to serve no more.
+    replaceable: Mutex<Option<u64>>,
     has_left: AtomicBool,
     /// Whether the node has left, and the others no longer need its vote.
     departed: watch::Sender<bool>,
@@ -30,6 +32,7 @@ impl LocalMember {
             incarnation: properties.incarnation,
             properties: RwLock::new(properties),
             status_reason: Mutex::default(),
+            replaceable: Mutex::default(),
             has_left: AtomicBool::new(false),
             departed: watch::Sender::new(false),
             registration_requested: Notify::new(),
@@ -100,6 +103,17 @@ impl LocalMember {
     /// Waits for a call of [`Self::request_registration`].
     pub async fn registration_requested(&self) {
         self.registration_requested.notified().await;
+    }
+
+    /// Whether this process may register in the place of another one of its node.
+    pub fn may_replace(&self, member: &Member) -> bool {
+        *self.replaceable.lock() == Some(member.joined_at)
+    }
+
+    /// Records that an earlier process of this node serves no more.
+    pub fn allow_replacement(&self, member: &Member) {
+        *self.replaceable.lock() = Some(member.joined_at);
+        self.request_registration();
     }
 
     /// Whether the node has left the cluster or stopped on request, and must not register.

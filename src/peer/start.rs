@@ -24,7 +24,7 @@ use crate::hub::shutdown_signal::ShutdownMode;
 use crate::peer::control::bootstrap::{self, BootstrapContext};
 use crate::peer::control::bootstrap_files::{self, BootstrapFileError};
 use crate::peer::control::{
-    admin, advertised_address, cleanup, clock_steps, controller, databases, departure, reconnect, recovery,
+    admin, advertised_address, cleanup, controller, databases, departure, doubles, reconnect, recovery,
     registration, status,
 };
 use crate::peer::dispatch::RpcServer;
@@ -37,7 +37,7 @@ use crate::peer::lease::{expiry, holder};
 use crate::peer::pubsub;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::node_identity;
-use crate::peer::replication::{anti_entropy, handover, in_sync, sender};
+use crate::peer::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
 use crate::peer::reports;
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::RpcRequest;
@@ -188,12 +188,17 @@ pub async fn start(
 ) -> Result<Arc<Node>, StartError> {
     let dir = config.dir.as_deref();
     let levels = hub.config.load().format_levels();
+    let known_cluster = bootstrap_files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
+    if let Some((dir, saved)) = dir.zip(config.saved.as_ref())
+        && known_cluster == Some(saved.table.cluster)
+    {
+        node_identity::restore_only_member(dir, levels, saved).map_err(StartError::StateFile)?;
+    }
     let storage = node_identity::open(dir, config.write_mode, levels, hub.clock.wall_ms(), &mut rng)
         .map_err(StartError::StateFile)?;
     let (id, incarnation) = storage.identity();
     let listeners = listen(&*net, &config.listen).await?;
     let member = config.member(id, incarnation, levels);
-    let known_cluster = bootstrap_files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
     let cluster = known_cluster.unwrap_or_default();
     let (identity, identity_changes) = watch::channel(config.identity(&member, cluster));
     let secrets = Secrets { own: &config.cluster_secret, accepted: config.accepted_secret.as_deref() };
@@ -290,8 +295,10 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), node.process()));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
+    tokio::spawn(handover::give_back(Arc::clone(node)));
     tokio::spawn(databases::place_requested(Arc::clone(node)));
     tokio::spawn(clock_steps::run(Arc::clone(node)));
+    tokio::spawn(doubles::watch(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
     tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(client_notices::run(hub, Arc::clone(ownership.loss_notifier())));

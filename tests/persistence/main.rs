@@ -17,6 +17,7 @@ mod full_disks;
 #[expect(dead_code, reason = "the tests with partitions use the other checks")]
 #[path = "../cluster/partitions/history.rs"]
 mod history;
+mod identity;
 mod import_faults;
 mod payloads;
 mod prefix_rules;

@@ -7,6 +7,7 @@
 //! - `recovery`: `CLUSTER RECOVER`, and the fencing of the old generation
 //! - `registration`: registers this node in the slot table, and follows the addresses and tables of other
 //!   nodes
+//! - `doubles`: keeps a second process with the id of a member out of the cluster
 //! - `reconnect`: contacts members that gossip has lost
 //! - `advertised_address`: detects this node's address and its changes
 //! - `departure`: hands the slots over for a drain or a restart, and leaves or stops
@@ -14,7 +15,6 @@
 //! - `admin`: performs the requests of operators
 //! - `databases`: proposes the place of a database at its first use, and for an operator
 //! - `cleanup`: purges the keys of lost slots
-//! - `clock_steps`: has all copies compared again after a step of the wall clock
 //! - `status`: publishes the status of this node
 
 pub(super) mod admin;
@@ -22,10 +22,10 @@ pub mod advertised_address;
 pub mod bootstrap;
 pub(super) mod bootstrap_files;
 pub(super) mod cleanup;
-pub(super) mod clock_steps;
 pub mod controller;
 pub(super) mod databases;
 pub(super) mod departure;
+pub(super) mod doubles;
 mod linger;
 pub(super) mod reconnect;
 pub mod recovery;

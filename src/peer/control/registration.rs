@@ -3,10 +3,15 @@
 
 use std::sync::Arc;
 
+use tokio::task::JoinSet;
+
 use crate::cluster::databases::load::DatabaseLoad;
 use crate::cluster::generation::Generation;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_table::{ChangeError, Member, TableChange, TableVersion};
 use crate::peer::control::bootstrap::no_leader_reason;
+use crate::peer::control::doubles;
+use crate::peer::gossip::membership::MembershipView;
 use crate::peer::gossip::metadata::PeerMetadata;
 use crate::peer::node::Node;
 use crate::peer::table_client::SubmitError;
@@ -22,7 +27,9 @@ pub async fn register(node: Arc<Node>) {
     loop {
         tick::wait_for(CHECK_MS, local.registration_requested()).await;
         let table = node.ownership().table();
-        if !table.cluster.is_bootstrapped() || local.has_left() {
+        let is_blocked =
+            doubles::other_process(&table, node.process()).is_some_and(|other| !local.may_replace(other));
+        if !table.cluster.is_bootstrapped() || local.has_left() || is_blocked {
             continue;
         }
         let listed = node.listed();
@@ -66,10 +73,8 @@ pub async fn track_peers(node: Arc<Node>) {
     let mut view = node.gossip().view();
     loop {
         let current = view.borrow_and_update().clone();
+        update_addresses(&node, &current).await;
         let table = node.ownership().table();
-        for peer in current.alive() {
-            node.rpc().set_address(peer.id, peer.peer_addr);
-        }
         node.rpc().retain_addresses(|id| table.member(*id).is_some() || current.peers.contains_key(id));
         let is_newer = |peer: &&PeerMetadata| {
             table.cluster.is_bootstrapped()
@@ -84,6 +89,22 @@ pub async fn track_peers(node: Arc<Node>) {
             return;
         }
     }
+}
+
+/// Takes over new addresses, except those of doubles. A node without a slot table may have spread them.
+async fn update_addresses(node: &Arc<Node>, view: &MembershipView) {
+    let mut checks = JoinSet::new();
+    for peer in view.alive().filter(|peer| node.rpc().address(peer.id) != Some(peer.peer_addr)) {
+        let node = Arc::clone(node);
+        let process = NodeProcess { id: peer.id, incarnation: peer.incarnation };
+        let address = peer.peer_addr;
+        checks.spawn(async move {
+            if doubles::is_admitted(&node, process).await {
+                node.rpc().set_address(process.id, address);
+            }
+        });
+    }
+    checks.join_all().await;
 }
 
 fn announced_version(peer: &PeerMetadata) -> TableVersion {

@@ -6,7 +6,7 @@
 //! smaller digest, which `codec` provides; state machine and failure detector are the same.
 //!
 //! Gossip is a hint. It discovers nodes and spreads their metadata, and never decides slot ownership. A node
-//! is identified by its id. Of two processes with one id, the view shows the later incarnation, at any
+//! is identified by its id. Of two processes with one id, the view shows the latest live one, at any
 //! address. Undecodable metadata and nodes of other clusters are counted, logged and ignored. chitchat panics
 //! on some invalid messages; that restarts chitchat, not the node.
 
@@ -66,8 +66,6 @@ pub struct GossipConfig {
 pub struct MembershipView {
     /// All known nodes, including this one. Dead nodes stay for a while.
     pub peers: BTreeMap<NodeId, PeerMetadata>,
-    /// A later incarnation of this node was seen: another process has the same id.
-    pub superseded_by: Option<u64>,
     /// Live nodes of other clusters with the same name.
     pub foreign_nodes: usize,
 }
@@ -458,16 +456,14 @@ fn take_snapshot(chitchat: &Chitchat, own: &GossipConfig) -> ChitchatSnapshot {
     let is_own = |peer: &PeerMetadata| peer.id == own.node_id && peer.incarnation == own.incarnation;
     let cluster =
         peers.iter().find(|(_, peer)| is_own(peer)).map_or(ClusterId(0), |(_, peer)| peer.metadata.cluster);
-    // A process with a new address or restarted gossip appears several times for a while.
-    peers.sort_by_key(|(generation, peer)| (peer.incarnation, peer.alive, *generation));
+    // A process with a new address or restarted gossip appears several times for a while. A double that has exited must not
+    // hide the member.
+    peers.sort_by_key(|(generation, peer)| (is_own(peer), peer.alive, peer.incarnation, *generation));
     for (_, peer) in peers {
         let theirs = peer.metadata.cluster;
         if cluster.is_bootstrapped() && theirs.is_bootstrapped() && theirs != cluster {
             view.foreign_nodes += usize::from(peer.alive);
             continue;
-        }
-        if peer.id == own.node_id && peer.incarnation > own.incarnation {
-            view.superseded_by = view.superseded_by.max(Some(peer.incarnation));
         }
         view.peers.insert(peer.id, peer);
     }

@@ -47,6 +47,8 @@ pub struct NodeMetadata {
     pub key_count: KeyCount,
     /// The same for the databases from 1 to 15 that the node owns, by their numbers.
     pub database_keys: BTreeMap<usize, u64>,
+    /// Number of the last step of its wall clock while that is recent, and 0 afterwards. `None` before the first one.
+    pub clock_step: Option<u64>,
 }
 
 /// Keys of the node's identity.
@@ -54,12 +56,12 @@ const ID: &str = "id";
 const INCARNATION: &str = "inc";
 
 impl NodeMetadata {
-    /// Encodes the metadata as gossip values. The keys never change, so that each value replaces its previous
+    /// Encodes the metadata as gossip values. No key is ever removed, so that each value replaces its previous
     /// version. The identity is last: once it has arrived, the others have, too.
     pub fn encode(&self, id: NodeId, incarnation: u64) -> Vec<(String, String)> {
         let text = |key: &str, value: String| (key.to_owned(), value);
         let flag = |key: &str, is_set: bool| text(key, if is_set { "yes".to_owned() } else { String::new() });
-        vec![
+        let mut values = vec![
             text("ip", self.client_ip.map(|ip| ip.to_string()).unwrap_or_default()),
             text("port", self.client_port.to_string()),
             text("host", self.client_hostname.clone()),
@@ -82,9 +84,10 @@ impl NodeMetadata {
             text("memory", format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes)),
             text("keys", format!("{}:{}", self.key_count.keys, self.key_count.slots)),
             text("dbkeys", self.database_keys.iter().map(|(db, keys)| format!("{db}:{keys};")).collect()),
-            text(INCARNATION, incarnation.to_string()),
-            text(ID, id.to_string()),
-        ]
+        ];
+        values.extend(self.clock_step.map(|step| text("step", step.to_string())));
+        values.extend([text(INCARNATION, incarnation.to_string()), text(ID, id.to_string())]);
+        values
     }
 }
 
@@ -145,6 +148,7 @@ impl NodeMetadata {
             "cluster" if value.is_empty() => self.cluster = ClusterId(0),
             "cluster" => self.cluster = ClusterId(u128::from_str_radix(value, 16).ok()?),
             "voteless" => self.cannot_vote = !value.is_empty(),
+            "step" => self.clock_step = Some(value.parse().ok()?),
             "keys" => {
                 let (keys, slots) = value.split_once(':')?;
                 self.key_count = KeyCount { keys: keys.parse().ok()?, slots: slots.parse().ok()? };
@@ -226,6 +230,7 @@ mod tests {
             memory: NodeMemory { used_bytes: 3, limit_bytes: 1 << 40 },
             key_count: KeyCount { keys: 9, slots: 4 },
             database_keys: [(1, 70), (15, 0)].into(),
+            clock_step: Some(2),
         };
         assert_eq!(read(&member.encode(id, 9)), Ok((id, 9, member)));
         assert_eq!(read(&NodeMetadata::default().encode(id, 9)), Ok((id, 9, NodeMetadata::default())));

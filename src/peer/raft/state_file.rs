@@ -52,7 +52,10 @@ pub enum StateFileError {
     Locked(PathBuf),
     #[error("{0}: {1}")]
     File(PathBuf, io::Error),
-    #[error("{0}: {1}; remove the file to join as a new node")]
+    #[error(
+        "{0}: {1}; remove the file. The node then joins the other nodes as a new one, or continues from its snapshot if \
+        it was the only node. If it finds neither, remove cluster.id and cluster.promise, too, to create a new cluster"
+    )]
     Invalid(PathBuf, InvalidState),
     #[error("{0}: {1}")]
     Level(PathBuf, UnknownLevel),

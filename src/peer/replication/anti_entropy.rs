@@ -19,23 +19,19 @@ use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::cluster::counters::increment;
 use crate::peer::node::Node;
-use crate::peer::replication::checksum::{checksums, digest_seed, key_checksums, sample_keys, with_db};
+use crate::peer::replication::checksum::{
+    checksums, digest_seed, key_checksums, next_slots, sample_keys, sampled_slots, with_db,
+};
+use crate::peer::replication::clock_steps;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::task_yield::wait_for_shards;
 use crate::store::index::ScanPosition;
 use crate::store::shard_set::ShardSet;
-use crate::store::transfer::digest::KEY_BYTES;
-use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// Time between two samples.
 const SAMPLE_PERIOD_MS: u64 = 1_000;
-/// Cost of a slot, in keys, beyond which it is compared in samples.
-const SMALL_SLOT_KEYS_MAX: usize = 8_192;
 /// Time between two comparisons of small slots. Each one wakes both nodes, so they are few and large.
 const PERIOD_MS: u64 = 4_000;
-/// Bounds of one comparison: about 8 ms of CPU time on each node.
-const SLOTS_MAX: usize = 512;
-const KEYS_MAX: usize = 32_768;
 /// Time between two passes over the slots that are compared in samples.
 const BETWEEN_PASSES_MS: u64 = 60_000;
 /// Time in which the replica applies the last changes.
@@ -53,8 +49,8 @@ async fn compare_small_slots(node: &Node) {
         for replica in node.streams().replicas() {
             let mut left = node.streams().slots(replica);
             while !left.is_empty() {
-                let slots = next_slots(node, &left);
-                verify(node, replica, &slots.without(&sampled_slots(node, &slots))).await;
+                let slots = next_slots(node.hub(), &left);
+                verify(node, replica, &slots.without(&sampled_slots(node.hub(), &slots))).await;
                 sleep(Duration::from_millis(PERIOD_MS)).await;
                 left = left.without(&slots).intersection(&node.streams().slots(replica));
             }
@@ -66,7 +62,9 @@ async fn compare_sampled_slots(node: &Node) {
     loop {
         sleep(Duration::from_millis(BETWEEN_PASSES_MS)).await;
         for replica in node.streams().replicas() {
-            for slot in sampled_slots(node, &node.streams().slots(replica)).iter().collect::<Vec<Slot>>() {
+            for slot in
+                sampled_slots(node.hub(), &node.streams().slots(replica)).iter().collect::<Vec<Slot>>()
+            {
                 let mut sampler = KeySampler::new(node, replica, slot);
                 while sampler.verify_next().await {
                     sleep(Duration::from_millis(SAMPLE_PERIOD_MS)).await;
@@ -74,31 +72,6 @@ async fn compare_sampled_slots(node: &Node) {
             }
         }
     }
-}
-
-/// The slots that are compared in samples.
-fn sampled_slots(node: &Node, slots: &SlotSet) -> SlotSet {
-    slots.iter().filter(|slot| !slot.is_hash_slot() || cost(node, *slot) > SMALL_SLOT_KEYS_MAX).collect()
-}
-
-fn next_slots(node: &Node, left: &SlotSet) -> SlotSet {
-    let mut keys = 0;
-    let fits = |slot: &Slot| {
-        let before = keys;
-        keys += cost(node, *slot);
-        before < KEYS_MAX
-    };
-    left.iter().take(SLOTS_MAX).take_while(fits).collect()
-}
-
-/// The cost of a slot's checksum in keys; 0 while a command holds its shard.
-fn cost(node: &Node, slot: Slot) -> usize {
-    let keyspace = &node.hub().keyspace;
-    let number = keyspace.shard_map().slot_in_shard(slot);
-    keyspace.try_lock(keyspace.shard_map().shard_of(slot)).map_or(0, |mut shard| {
-        let db = shard.db(MIGRATION_DB);
-        db.slot_entries(number).max(db.slot_bytes(number) / KEY_BYTES)
-    })
 }
 
 /// Compares slots with a replica, and ends its copies of those that have diverged.
@@ -116,6 +89,10 @@ pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
 
 /// Reports that copies have diverged, and ends them.
 fn replace_copies(node: &Node, replica: NodeProcess, diverged: &SlotSet) {
+    // Keys expire at different times then, until they are repaired.
+    if clock_steps::is_recent(node, replica) {
+        return;
+    }
     for slot in diverged.iter() {
         increment(&node.hub().cluster.counters.diverged_slots);
         tracing::error!(

@@ -10,12 +10,17 @@ use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::task_yield::{LOCK_WAIT, yield_to_others};
 use crate::store::db::Db;
 use crate::store::index::ScanPosition;
-use crate::store::transfer::digest::SlotChecksum;
+use crate::store::transfer::digest::{KEY_BYTES, SlotChecksum};
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 use crate::store::value::digest::of_bytes;
 
 /// Keys whose checksums begin under one hold of the shard's lock.
 const KEYS_PER_STEP: usize = 16;
+/// Cost of a slot, in keys, beyond which it is compared in samples.
+const SMALL_SLOT_KEYS_MAX: usize = 8_192;
+/// Bounds of one comparison: about 8 ms of CPU time on each node.
+const SLOTS_MAX: usize = 512;
+const KEYS_MAX: usize = 32_768;
 
 /// Seed of the digests that a primary asks for. It differs between processes, so no collision lasts.
 pub fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
@@ -37,6 +42,32 @@ pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
             RpcResponse::KeySample { names, next: next.map(ScanPosition::to_bits) }
         }
         _ => return None,
+    })
+}
+
+/// The slots that are compared in samples.
+pub fn sampled_slots(hub: &Hub, slots: &SlotSet) -> SlotSet {
+    slots.iter().filter(|slot| !slot.is_hash_slot() || cost(hub, *slot) > SMALL_SLOT_KEYS_MAX).collect()
+}
+
+/// The first slots of `left` that fit into one comparison.
+pub fn next_slots(hub: &Hub, left: &SlotSet) -> SlotSet {
+    let mut keys = 0;
+    let fits = |slot: &Slot| {
+        let before = keys;
+        keys += cost(hub, *slot);
+        before < KEYS_MAX
+    };
+    left.iter().take(SLOTS_MAX).take_while(fits).collect()
+}
+
+/// The cost of a slot's checksum in keys; 0 while a command holds its shard.
+fn cost(hub: &Hub, slot: Slot) -> usize {
+    let keyspace = &hub.keyspace;
+    let number = keyspace.shard_map().slot_in_shard(slot);
+    keyspace.try_lock(keyspace.shard_map().shard_of(slot)).map_or(0, |mut shard| {
+        let db = shard.db(MIGRATION_DB);
+        db.slot_entries(number).max(db.slot_bytes(number) / KEY_BYTES)
     })
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use crate::base::text::counted;
 use crate::cluster::id::NodeProcess;
 use crate::cluster::owner_ages::OwnerAges;
 use crate::cluster::rebalance;
@@ -55,6 +56,41 @@ pub async fn run(node: Arc<Node>) {
             changed = tables.changed() => if changed.is_err() { return },
             () = sleep(Duration::from_millis(ATTEMPT_MS)), if is_pending => {}
         }
+    }
+}
+
+/// Hands the [withheld](crate::peer::slots::ownership::SlotOwnership::withheld) slots to in-sync members. They have had no
+/// write here, so they need no pause.
+pub async fn give_back(node: Arc<Node>) {
+    let mut changes = node.ownership().subscribe_to_changes();
+    let NodeProcess { id, incarnation } = node.process();
+    loop {
+        changes.mark_unchanged();
+        let withheld = node.ownership().withheld();
+        if withheld.is_empty() {
+            if changes.changed().await.is_err() {
+                return;
+            }
+            continue;
+        }
+        let table = node.ownership().table();
+        let holders = table.present().filter(|member| table.in_sync_slots(member.id).intersects(&withheld));
+        // The next member in a circle: if it lacks the keys, too, each other one gets its turn.
+        if let Some(to) = holders.map(|member| member.id).min_by_key(|other| (*other < id, *other)) {
+            let slots = table.in_sync_slots(to).intersection(&withheld);
+            let change =
+                TableChange::HandOver { id, incarnation, to, slots: slots.to_ranges(), known: table.version };
+            if let Ok(version) = node.tables().submit(change).await {
+                tracing::warn!(
+                    "gave {} back to node {}, because this node had lost its copy before it took over",
+                    counted(slots.len() as u64, "slot"),
+                    to.short()
+                );
+                node.tables().wait_for_version(version).await;
+                continue;
+            }
+        }
+        node.tables().refresh().await;
     }
 }
 

@@ -342,6 +342,8 @@ impl InSyncSets {
         let mut is_urgent = false;
         let lease_ns = self.node.local().lease_ns();
         let renewed_ns = self.node.hub().cluster.router.lease_until_ns().saturating_sub(lease_ns);
+        // The replicas of these slots have the only copies.
+        let withheld = self.node.ownership().withheld();
         for (process, replica) in &self.replicas {
             // If the leader has not answered during the stall either, this node may be the one
             // that receives nothing. It is about to fail then, and its replicas must stay to take over.
@@ -350,7 +352,7 @@ impl InSyncSets {
             }
             let healthy =
                 if replica.is_stalled { SlotSet::default() } else { self.node.streams().slots(*process) };
-            let listed = replica.in_sync.union(&replica.proposed);
+            let listed = replica.in_sync.union(&replica.proposed).without(&withheld);
             // Replies wait for a lost replica until it has left.
             is_urgent |= !listed.is_subset(&healthy);
             let staying =

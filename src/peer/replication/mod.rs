@@ -8,6 +8,7 @@
 //! - `sender`: seals the logs of changed shards, and sends their blocks to each replica
 //! - `handover`: makes replicas the owners of slots, in a migration or before a stop
 //! - `anti_entropy`: finds replicas whose copies have diverged
+//! - `clock_steps`: repairs the TTLs of copies after a step of a wall clock
 //! - `error`: reasons why a copy or a hand-over fails
 //! - `streams`, `stream`: the slots and blocks that each replica has
 //! - `lag`: the blocks without which a replica lags
@@ -35,6 +36,7 @@
 pub mod anti_entropy;
 pub mod blocks;
 pub mod checksum;
+pub(super) mod clock_steps;
 mod copy_batches;
 pub mod copy_source;
 pub mod copy_target;

@@ -12,9 +12,8 @@ pub(super) struct Copies {
     pub complete: SlotSet,
     /// Complete copies that their primary is handing over to this node.
     pub arriving: SlotSet,
-    /// Followed slots whose expirations may be wrong after a step of the clock. Their primaries must compare them again,
-    /// but until then they are better than no copy.
-    pub suspect: SlotSet,
+    /// Slots that this node has given back for lack of a copy, and has not copied since.
+    pub given_back: SlotSet,
     /// Copies that have missed changes. A later copy needs only their difference.
     pub outdated: SlotSet,
     /// Slots in which a unit of changes was applied in part. Clients do not read them before its end.
@@ -29,7 +28,7 @@ impl Copies {
     /// Turns the copy of a slot into the node's own keys. Returns whether there was one.
     pub fn take(&mut self, slot: Slot) -> bool {
         let is_complete = self.complete.contains(slot);
-        for set in [&mut self.followed, &mut self.complete, &mut self.arriving, &mut self.suspect] {
+        for set in [&mut self.followed, &mut self.complete, &mut self.arriving, &mut self.given_back] {
             set.remove(slot);
         }
         is_complete

@@ -115,7 +115,7 @@ impl SlotOwnership {
         self.changes.send_replace(());
         self.publish_readable_copies(state);
         // FLUSHALL waits for these slots: their replicas would miss it.
-        let arriving = state.copies.arriving.union(&state.unlogged.all);
+        let arriving = state.copies.arriving.union(&state.unlogged.all).union(&state.withheld);
         router.set_importing(&arriving, true);
         router.set_importing(&SlotSet::all().without(&arriving), false);
     }
@@ -124,7 +124,7 @@ impl SlotOwnership {
     pub(super) fn publish_readable_copies(&self, state: &OwnershipState) {
         let copies = &state.copies;
         let in_sync = state.view.table.in_sync_slots(self.process.id);
-        let readable = copies.complete.intersection(&in_sync).without(&copies.in_unit.union(&copies.suspect));
+        let readable = copies.complete.intersection(&in_sync).without(&copies.in_unit);
         self.hub.cluster.router.set_copies(&readable);
     }
 
@@ -198,13 +198,6 @@ impl SlotOwnership {
         state.dirty.is_empty() && slots.is_subset(&stored.union(&due))
     }
 
-    /// Makes the primaries compare all copies again.
-    pub fn suspect_copies(&self) {
-        let mut state = self.state.lock();
-        state.copies.suspect = state.copies.followed.clone();
-        self.publish_copies(&mut state);
-    }
-
     /// Begins copies of a primary's slots. Returns the slots whose present keys the primary must check.
     ///
     /// `None` if the current table names another primary for a slot or lists this node as in sync, or if this node has
@@ -253,7 +246,7 @@ impl SlotOwnership {
         let followed = state.copies.followed.intersection(&state.view.table.owned_slots(primary));
         CopiesOf {
             revision: state.copies.revision,
-            complete: state.copies.complete.intersection(&followed).without(&state.copies.suspect),
+            complete: state.copies.complete.intersection(&followed),
             followed,
         }
     }

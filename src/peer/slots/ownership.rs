@@ -9,7 +9,8 @@
 //! that it has lost never become its own again: they only shorten the next copy (R14).
 //!
 //! A replica of a slot has a hidden copy, too, which [`followed`](super::followed) keeps. It serves the slot with
-//! these keys if the table says that the new owner continues with them.
+//! these keys if the table says that the new owner continues with them. If it has lost that copy, it *withholds* the
+//! slot and gives it back to an in-sync member. Only a slot without such a member starts empty, which is reported.
 //!
 //! A lost slot is withdrawn first. Clients learn of the new owner only when no command runs in the slot any
 //! more. [`crate::peer::slots::client_notices`] then notifies clients that block, subscribe or cache there.
@@ -28,7 +29,7 @@ use crate::cluster::routing::RoutingView;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::NO_REPLICAS;
-use crate::cluster::slot_table::{SlotRange, SlotTable};
+use crate::cluster::slot_table::{Member, SlotRange, SlotTable};
 use crate::hub::Hub;
 use crate::peer::slots::client_notices::SlotLossNotifier;
 use crate::peer::slots::copies::Copies;
@@ -73,6 +74,8 @@ pub(super) struct OwnershipState {
     pub(super) unlogged: UnloggedSlots,
     /// See [`SlotOwnership::take_unannounced_losses`].
     pub(super) unannounced_losses: SlotSet,
+    /// See [`SlotOwnership::withheld`].
+    pub(super) withheld: SlotSet,
     /// The incarnation whose snapshot this process has restored, until a table lists this process.
     pub(super) predecessor: Option<u64>,
     /// The most members that a table of this process has had. The table forgets a node without `dir` when it stops.
@@ -102,6 +105,7 @@ impl SlotOwnership {
             replicated: SlotSet::default(),
             unlogged: UnloggedSlots::default(),
             unannounced_losses: SlotSet::default(),
+            withheld: SlotSet::default(),
             predecessor: None,
             most_members: 0,
         };
@@ -234,9 +238,24 @@ impl SlotOwnership {
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
         let busy = state.dirty.union(&state.claimed);
+        let given_back =
+            std::mem::take(&mut state.withheld).without(&view.table.owned_slots(self.process.id));
+        state.copies.given_back = state.copies.given_back.union(&given_back);
+        // A table that lists an earlier process of this node gives it nothing to serve.
+        let is_listed = view.table.member(self.process.id).is_some_and(|own| own.process() == self.process);
         for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
+                    let lacks_copy =
+                        is_listed && range.continues != 0 && !state.copies.complete.contains(slot);
+                    // A slot that comes back again has been at all in-sync members, and none had its keys.
+                    if lacks_copy
+                        && view.table.in_sync(range.start).any(Member::is_present)
+                        && !state.copies.given_back.contains(slot)
+                    {
+                        state.withheld.insert(slot);
+                        continue;
+                    }
                     if busy.contains(slot) {
                         continue;
                     }
@@ -275,6 +294,12 @@ impl SlotOwnership {
             Some(_) => std::mem::take(&mut state.unannounced_losses),
             None => SlotSet::default(),
         }
+    }
+
+    /// The slots that this node owns without the keys that the table expects here, while an in-sync member has them.
+    /// They are not served.
+    pub fn withheld(&self) -> SlotSet {
+        self.state.lock().withheld.clone()
     }
 
     /// The slots that wait for [`Self::serve_logged`].

@@ -40,6 +40,7 @@ impl SlotOwnership {
         };
         state.copies = Copies { revision: copies.revision, ..Copies::default() };
         state.unlogged = Default::default();
+        state.withheld = SlotSet::default();
         self.publish_copies(&mut state);
         drop(state);
         self.hub.cluster.wake_waiting_clients();

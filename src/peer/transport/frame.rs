@@ -71,6 +71,10 @@ impl LinkClass {
     }
 }
 
+/// The port of [`PeerHello::dialed_addr`] if the initiator only wants the responder's hello. Such a connection replaces no
+/// other one.
+pub const IDENTIFY_PORT: u16 = 0;
+
 /// Identity of a node, sent after the Noise handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHello {

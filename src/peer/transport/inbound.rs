@@ -18,7 +18,7 @@ use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
-use super::frame::{LinkClass, MessageKind, PeerHello, WireMessage};
+use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello, WireMessage};
 use super::gateway::into_link;
 use super::net::{PeerListener, PeerStream};
 use crate::base::clock::Clock;
@@ -78,6 +78,13 @@ async fn handle_connection(
             greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
             _ = displaced => return Err(PeerError::TooManyConnections.into()),
         };
+        // An admission identifies processes itself, so two nodes would ask each other without end.
+        if session.peer.dialed_addr.port() == IDENTIFY_PORT {
+            return Ok(());
+        }
+        if !handler.admits(&session.peer).await {
+            return Err(PeerError::Double.into());
+        }
         if let Some(place) = session.link_place {
             let noise = session.sender.into_session(session.receiver)?;
             place.send(into_link(&inner, noise, session.peer.node_id)?);

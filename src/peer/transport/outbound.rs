@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::frame::{LinkClass, MessageKind, PeerHello};
+use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello};
 use super::net::PeerStream;
 use crate::base::clock::Clock;
 use crate::base::limits::{
@@ -23,14 +24,21 @@ use crate::base::limits::{
     PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS,
 };
 use crate::base::lock::Mutex;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::peer::transport::connections::PeerConnection;
 use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::peer::transport::peer_error::PeerError;
-use crate::peer::transport::shared::{Identity, LinkError, PoolState, QueuedMessage, ReplySender, next_tick};
+use crate::peer::transport::shared::{
+    Identity, LinkError, Occupant, PoolState, QueuedMessage, ReplySender, next_tick,
+};
 
 /// Time between two checks of a connection for changes, which has no requests, unless a ping is unanswered.
 const SLOW_TICK_MS: u64 = PEER_PROBE_AFTER_MS / 2;
+/// Time in which [`identify`] connects. The kernel answers, however busy the process is. A node that restarts at a new
+/// address waits this long if its old machine is gone.
+const IDENTIFY_CONNECT_MS: u64 = 250;
+/// Time in which the process then answers. A connection that waits for the result must not seem to be dead.
+const IDENTIFY_HANDSHAKE_MS: u64 = PEER_PROBE_TIMEOUT_MS - 2 * IDENTIFY_CONNECT_MS;
 
 type OutboundKey = (SocketAddr, LinkClass);
 
@@ -149,7 +157,40 @@ pub async fn dial(
     to: SocketAddr,
     class: LinkClass,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
-    let stream = inner.net.connect(to).await?;
+    greet(inner, inner.net.connect(to).await?, to, class).await
+}
+
+/// Finds out which process listens at an address, over a connection that ends after the hellos.
+pub async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant {
+    let stream = match timeout(Duration::from_millis(IDENTIFY_CONNECT_MS), inner.net.connect(to)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::None,
+        _ => return Occupant::Unknown,
+    };
+    let greeting = greet(inner, stream, SocketAddr::new(to.ip(), IDENTIFY_PORT), LinkClass::Control);
+    match timeout(Duration::from_millis(IDENTIFY_HANDSHAKE_MS), greeting).await {
+        Ok(Ok(connection)) => Occupant::Process(connection.peer.process()),
+        Ok(Err(DisconnectReason::PeerError(PeerError::SelfConnection))) => {
+            let own = inner.identity.borrow();
+            Occupant::Process(NodeProcess { id: own.node_id, incarnation: own.incarnation })
+        }
+        Ok(Err(DisconnectReason::PeerError(
+            PeerError::UnknownProtocol
+            | PeerError::WrongClusterName
+            | PeerError::WrongSecret
+            | PeerError::WrongClusterId,
+        ))) => Occupant::None,
+        _ => Occupant::Unknown,
+    }
+}
+
+/// Encrypts a new connection and exchanges hellos.
+async fn greet(
+    inner: &Arc<PoolState>,
+    stream: Box<dyn PeerStream>,
+    to: SocketAddr,
+    class: LinkClass,
+) -> Result<OutboundConnection<'_>, DisconnectReason> {
     let secret = inner.secret.borrow().clone();
     let halves = noise::initiate(stream, &secret, class, inner.traffic(class)).await?;
     let (mut sender, mut receiver) = halves;

@@ -23,6 +23,8 @@ pub enum PeerError {
     WrongSecret,
     /// Name and secret match, but the cluster was bootstrapped separately.
     WrongClusterId,
+    /// The peer has the id of a member whose process is another one.
+    Double,
     HandshakeTimeout,
     /// The connection ended within a message.
     Truncated,
@@ -60,12 +62,13 @@ pub enum PeerError {
 
 impl PeerError {
     /// All reasons, in the order of their counters.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::UnknownProtocol,
         Self::WrongVersion,
         Self::WrongClusterName,
         Self::WrongSecret,
         Self::WrongClusterId,
+        Self::Double,
         Self::HandshakeTimeout,
         Self::Truncated,
         Self::Oversized,
@@ -93,6 +96,7 @@ impl PeerError {
             Self::WrongClusterName => "wrong_cluster_name",
             Self::WrongSecret => "wrong_secret",
             Self::WrongClusterId => "wrong_cluster",
+            Self::Double => "double",
             Self::HandshakeTimeout => "handshake_timeout",
             Self::Truncated => "truncated",
             Self::Oversized => "oversized",
@@ -149,6 +153,7 @@ impl fmt::Display for PeerError {
             Self::WrongClusterName => "different cluster-name",
             Self::WrongSecret => "different cluster-secret",
             Self::WrongClusterId => "different cluster with the same name",
+            Self::Double => "another process has the same node id; one of them has a copy of the other's dir",
             Self::HandshakeTimeout => "handshake timed out",
             Self::Truncated => "connection ended within a message",
             Self::Oversized => "message too long",

@@ -36,7 +36,7 @@ use crate::peer::transport::noise::{ClusterSecret, Secrets, Traffic};
 use crate::peer::transport::peer_error::PeerErrorCounters;
 use crate::peer::transport::{gateway, inbound, outbound};
 
-pub use super::shared::{Identity, LinkError, RequestHandler};
+pub use super::shared::{Identity, LinkError, Occupant, RequestHandler};
 
 /// Address, expected node and link class of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,6 +161,11 @@ impl ConnectionPool {
             _permit: permit,
         };
         queue.try_send(message).is_ok()
+    }
+
+    /// Finds out which process listens at an address now. It takes a connection of its own.
+    pub async fn identify(&self, address: SocketAddr) -> Occupant {
+        outbound::identify(&self.inner, address).await
     }
 
     /// Serves the connections of `listener` until [`ConnectionPool::close`].

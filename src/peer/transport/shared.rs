@@ -1,6 +1,7 @@
 //! Types and state that the connection pool shares with the tasks of its connections.
 
 use std::collections::HashMap;
+use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::threads::NodeThreads;
 use crate::base::clock::Clock;
 use crate::base::format::FormatLevels;
 use crate::base::lock::Mutex;
-use crate::cluster::id::{ClusterId, NodeId};
+use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
 use crate::hub::cluster::links::Link;
 use crate::peer::tick;
 use crate::peer::transport::noise::Secrets;
@@ -72,6 +73,16 @@ impl Identity {
     }
 }
 
+/// The process that listens at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occupant {
+    Process(NodeProcess),
+    /// The port is closed, or belongs to no node of this cluster.
+    None,
+    /// There was no answer: the machine is gone or unreachable, or the process is suspended.
+    Unknown,
+}
+
 /// Reason that a request or notification failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
@@ -109,6 +120,11 @@ pub trait RequestHandler: Send + Sync + 'static {
 
     /// Handles a message without a reply. Messages of one connection arrive in order.
     fn notify(&self, from: &PeerHello, body: Vec<u8>);
+
+    /// Whether a process may use its new connection. No message is read before the result.
+    fn admits(&self, _from: &PeerHello) -> BoxFuture<'static, bool> {
+        Box::pin(ready(true))
+    }
 
     /// Reserves a place for the link of a gateway; `None` to refuse it.
     fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {

@@ -166,6 +166,35 @@ impl Db {
         next
     }
 
+    /// Sends some keys of a slot to its replicas again: those with a TTL of their own or of a field. Adds their cost in
+    /// keys to `cost`. Returns the next position, or `None` at the slot's end.
+    pub fn log_expiring_step(
+        &mut self,
+        slot: LocalSlot,
+        from: ScanPosition,
+        cost: &mut usize,
+    ) -> Option<ScanPosition> {
+        let mut handles = Vec::new();
+        let next = self.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+        for handle in handles {
+            let Some((_, found)) = self.find_by_handle(handle) else { continue };
+            let has_field_ttls =
+                matches!(self.value(found), ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
+            if has_field_ttls || self.metadata(found).expires_at_ms.is_some() {
+                let name = self.key(found).to_vec();
+                *cost += self.log_again(&name);
+            }
+        }
+        next
+    }
+
+    /// Sends a key to its replicas as a whole, or its deletion if it does not exist. Returns its cost in keys.
+    pub fn log_again(&mut self, name: &[u8]) -> usize {
+        let key = self.shard_map.key(name);
+        self.log_whole_key(&key);
+        1 + self.peek(&key).map_or(0, |found| self.footprint(self.handle(found)) / KEY_BYTES)
+    }
+
     /// Lists some entries of an outdated copy of a slot for its primary, and removes those without an exact digest.
     /// Returns the next position, or `None` at the slot's end.
     pub fn list_outdated_step(

@@ -14,7 +14,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::{ClockSkew, Cluster, ClusterClient, SHORT_TIMEOUT};
-use crate::support::nightly::is_nightly;
 use crate::support::tool;
 
 /// For each node, the offset of its clock in seconds and its rate. The last node joins later.
@@ -139,12 +138,7 @@ fn locks_survive_a_step_of_the_clock_of_their_replica() {
         locks.iter().all(|lock| replica.cmd(&["EXISTS", lock]).to_string() == "1")
     });
     cluster.wait_ok();
-    // The clock stands still now, so on a busy machine each delay is a further step, which costs the copies for a moment.
-    if is_nightly() {
-        cluster.kill(0);
-    } else {
-        assert_eq!(cluster.stop(0), Some(0));
-    }
+    assert_eq!(cluster.stop(0), Some(0));
     let mut client = cluster.client();
     for lock in &locks {
         assert_eq!(
@@ -153,5 +147,48 @@ fn locks_survive_a_step_of_the_clock_of_their_replica() {
             "{lock}\n{}",
             cluster.output()
         );
+    }
+}
+
+#[test]
+fn replicas_follow_a_step_of_the_clock_of_their_primary_and_survive_its_crash() {
+    let flags = ["--enable-debug-command", "yes", "--cluster-write-acks", "all", "--dir", "{dir}"];
+    let mut cluster = Cluster::start(3, &flags);
+    cluster.wait_ok();
+    // The crash of a leader would be noticed only after the patient timeout.
+    let [stepping, other] = [1, 2].map(|offset| (cluster.leader() + offset) % 3);
+    let mut primary = cluster.connect(stepping);
+    let mut replica = cluster.connect(other);
+    replica.check("READONLY", "OK");
+    let mut tags: Vec<String> = (0..KEYS).map(|number| format!("{{{number}}}")).collect();
+    tags.retain(|tag| {
+        !primary.cmd(&["SET", tag, "plain"]).is_error() && !replica.cmd(&["GET", tag]).is_error()
+    });
+    assert!(!tags.is_empty(), "the replica has no slot of the primary");
+    for tag in &tags {
+        primary.check(&format!("SET {tag}long value EX 10800"), "OK");
+        primary.check(&format!("SET {tag}short value EX 1800"), "OK");
+        primary.check(&format!("HSET {tag}hash long 1 short 1"), "2");
+        primary.line(&format!("HEXPIRE {tag}hash 1800 FIELDS 1 short"));
+    }
+
+    primary.check("DEBUG ADVANCE-CLOCK 3600000", "OK");
+    cluster.wait("the copies expire as the keys do", || {
+        tags.iter().all(|tag| {
+            let mut ask =
+                |command: &str, key: &str| replica.cmd(&[command, &format!("{tag}{key}")]).integer();
+            (3_600..9_000).contains(&ask("TTL", "long"))
+                && ask("EXISTS", "short") == 0
+                && ask("HLEN", "hash") == 1
+        })
+    });
+
+    primary.check("DEBUG ADVANCE-CLOCK 2000", "OK");
+    cluster.kill(stepping);
+    cluster.run(stepping, 3);
+    cluster.wait_ok();
+    let mut client = cluster.client();
+    for tag in &tags {
+        assert_eq!(client.cmd(&["EXISTS", tag, &format!("{tag}long")]).integer(), 2, "{}", cluster.output());
     }
 }

@@ -14,6 +14,7 @@ mod flush_during_migration;
 mod gateway_order;
 mod gossip;
 mod links;
+mod lost_copies;
 mod migration_target;
 mod nodes;
 mod redis_compatibility;

@@ -80,6 +80,10 @@ pub struct Host {
     pub has_left: bool,
     /// The node's id, also while the process is down.
     pub known_as: Option<NodeId>,
+    /// Whether another machine has a copy of its directory, or the original. Only then may its process fail.
+    pub has_double: bool,
+    /// The reason with which its last process has failed.
+    pub failure: Option<String>,
     rate: f64,
     offset_ms: u64,
     /// Offset of the wall clock set by an operator, in ms.
@@ -93,7 +97,7 @@ pub struct Host {
     failure_grace_s: u64,
     process: Cell,
     /// The data directory of a durable node. Dropped with the machine.
-    _dir: Option<TempDir>,
+    dir: Option<TempDir>,
 }
 
 #[derive(Clone, Copy)]
@@ -162,6 +166,8 @@ impl Host {
             is_durable: plan.is_durable,
             has_left: false,
             known_as: None,
+            has_double: false,
+            failure: None,
             rate: plan.rate,
             offset_ms: plan.offset_ms,
             wall_ahead_ms: 0,
@@ -170,7 +176,16 @@ impl Host {
             silent_ms: 0,
             failure_grace_s: plan.failure_grace_s,
             process,
-            _dir: dir,
+            dir,
+        }
+    }
+
+    /// Fills the directory of a new machine from that of another one.
+    pub fn copy_directory(&self, original: &Host) {
+        let [from, to] = [original, self].map(|host| host.dir.as_ref().expect("a directory").path());
+        for file in std::fs::read_dir(from).expect("the directory") {
+            let name = file.expect("a file").file_name();
+            std::fs::copy(from.join(&name), to.join(&name)).expect("a copy");
         }
     }
 
@@ -265,6 +280,8 @@ impl Host {
     }
 
     pub fn crash(&mut self, sim: &mut Sim<'_>) {
+        self.failure = self.node().and_then(|node| node.hub().shutdown_signal.failure());
+        assert!(self.has_double || self.failure.is_none(), "{} has failed: {:?}", self.name, self.failure);
         if self.process.borrow_mut().take().is_some_and(|process| !process.has_saved) {
             self.holder = None;
         }
@@ -368,6 +385,10 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     let update = |change: &dyn Fn(&mut Process)| cell.borrow_mut().as_mut().map(change);
     update(&|process| process.node = Some(Arc::clone(&node)));
     hub.shutdown_signal.wait_requested(ShutdownMode::Graceful).await;
+    if hub.shutdown_signal.failure().is_some() {
+        update(&|process| process.has_ended = true);
+        return std::future::pending().await;
+    }
     if hub.shutdown_signal.requested() == Some(ShutdownMode::Immediate) {
         return Err("a node stopped without a request".into());
     }

@@ -33,7 +33,9 @@ mod bootstrap;
 mod caching;
 mod checks;
 mod clients;
+mod clock_steps;
 mod databases;
+mod doubles;
 mod drain;
 mod failover;
 mod faults;
@@ -513,10 +515,13 @@ const SCRIPTS: &[Script] = &[
     script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
     script!(caching::leases_keep_stale_values_out_under_random_faults, 6),
     script!(caching::plain_cache_aside_serves_stale_values, 1),
+    script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
     script!(databases::databases_keep_their_transactions_under_random_faults, 4),
     script!(databases::the_first_write_of_a_database_survives_its_owner, 3),
     script!(databases::the_loss_of_a_database_is_reported, 1),
     script!(databases::databases_live_apart_and_move_only_when_they_must, 2),
+    script!(doubles::copied_directories_harm_nothing, 4),
+    script!(doubles::a_copy_replaces_an_isolated_node_after_its_lease, 2),
     script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
     script!(drain::undrained_nodes_are_active_members_again, 4),
     script!(drain::a_node_that_stops_while_it_joins_leaves, 4),

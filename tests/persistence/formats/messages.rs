@@ -155,6 +155,7 @@ fn the_metadata_of_a_node_is_frozen() {
         memory: NodeMemory { used_bytes: 9, limit_bytes: 10 },
         key_count: KeyCount { keys: 11, slots: 12 },
         database_keys: [(1, 14), (15, 16)].into(),
+        clock_step: None,
     };
     let new_node = NodeMetadata { levels: FormatLevels::of_release(1), ..NodeMetadata::default() };
     let written = [node, new_node].map(|node| {

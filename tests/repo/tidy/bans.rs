@@ -112,6 +112,7 @@ const BANS: &[Ban] = &[
             "src/hub/overview/report.rs",
             "src/peer/control/bootstrap_files.rs",
             "src/peer/control/controller.rs",
+            "src/peer/control/doubles.rs",
             "src/peer/control/recovery.rs",
             "src/peer/dispatch.rs",
             "src/peer/node.rs",
