@@ -139,20 +139,29 @@ async fn handle_request(
             if table > own {
                 node.tables().fetch(from, own).await;
             }
-            node.receiver().handle(process, &request, payload).await
+            answer_primary(node, process, &request, payload).await
         }
         RpcRequest::ListOldKeys { .. }
         | RpcRequest::Checksums { .. }
         | RpcRequest::SampleKeys { .. }
         | RpcRequest::KeyChecksums { .. }
         | RpcRequest::CopyRecords { .. }
-        | RpcRequest::CompleteCopy { .. } => node.receiver().handle(process, &request, payload).await,
+        | RpcRequest::CompleteCopy { .. } => answer_primary(node, process, &request, payload).await,
         RpcRequest::Bootstrap(_)
         | RpcRequest::Publish { .. }
         | RpcRequest::Blocks { .. }
         | RpcRequest::Applied { .. } => RpcResponse::Malformed,
     };
     (response, Vec::new())
+}
+
+/// Answers as a replica, unless the slot table lists another process of this node. The primary means that one, and would
+/// take this one's response for the state of that one's copies.
+async fn answer_primary(node: &Node, from: NodeProcess, request: &RpcRequest, payload: &[u8]) -> RpcResponse {
+    if doubles::other_process(&node.ownership().table(), node.process()).is_some() {
+        return RpcResponse::Refused("the slot table lists another process of the replica".to_owned());
+    }
+    node.receiver().handle(from, request, payload).await
 }
 
 /// Relays a lease request to the leader if this node does not lead (R11), but only once.
