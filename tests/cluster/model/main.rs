@@ -11,6 +11,7 @@
 mod absences;
 mod bootstrap;
 mod leases;
+mod replica_reads;
 mod replicas;
 
 use std::fmt::Debug;
@@ -19,7 +20,9 @@ use std::time::Instant;
 
 use absences::Absences;
 use bootstrap::ColdStart;
+use larder::config::choices::WriteAcks;
 use leases::Leases;
+use replica_reads::ReplicaReads;
 use replicas::Replicas;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
@@ -182,6 +185,46 @@ fn each_replication_rule_is_necessary() {
     for rule in [Rule::AloneAfterPromotion, Rule::AllEqualAtHandOver] {
         breaks(&format!("{rule:?}"), Replicas { without: Some(rule), ..TRIO });
     }
+}
+
+/// One replica in sync, and one member that may become another.
+const ONE_REPLICA: ReplicaReads =
+    ReplicaReads { without: None, acks: WriteAcks::Auto, in_sync: 0b010, drops_copies: false };
+
+#[test]
+fn no_read_from_a_replica_is_outdated_with_all_rules() {
+    for acks in [WriteAcks::Auto, WriteAcks::All, WriteAcks::None] {
+        for in_sync in [0b010, 0b110] {
+            let name = format!("reads from replicas {in_sync:03b}, {acks:?}");
+            holds_within(&name, ReplicaReads { acks, in_sync, ..ONE_REPLICA }, None);
+        }
+    }
+    for acks in [WriteAcks::Auto, WriteAcks::All] {
+        let model = ReplicaReads { acks, drops_copies: true, ..ONE_REPLICA };
+        holds_within(
+            &format!("reads from a replica that loses its copy, {acks:?}"),
+            model,
+            depth().is_none().then_some(STATES_MAX / 5),
+        );
+    }
+}
+
+#[test]
+fn each_rule_for_reads_from_replicas_is_necessary() {
+    use replica_reads::Rule;
+    let without = |rule, acks, in_sync| {
+        breaks(
+            &format!("{rule:?}, {acks:?}"),
+            ReplicaReads { without: Some(rule), acks, in_sync, drops_copies: rule == Rule::CompleteCopy },
+        );
+    };
+    without(Rule::WritesWait, WriteAcks::None, 0b010);
+    for rule in [Rule::InSyncOnly, Rule::CompleteCopy, Rule::Quorum, Rule::SettledLog] {
+        without(rule, WriteAcks::Auto, 0b010);
+    }
+    without(Rule::SameAnswers, WriteAcks::All, 0b110);
+    without(Rule::NoOtherCopy, WriteAcks::All, 0b010);
+    without(Rule::WitnessesLast, WriteAcks::All, 0b010);
 }
 
 const TWO_FAULTS: Absences = Absences { without: None, replicas: 0, faults: 2 };
