@@ -56,6 +56,7 @@
 //! - what counts as an error: `server/connection/error_stats.rs`; as a hit or a miss: `command/core/data.rs`
 //! - HOTKEYS and PREFIX STATS: `command/cache/sample.rs` samples requests into `hub/stats/usage.rs`
 //! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/followed.rs` selects the slots
+//! - the gateway reads from a replica: `server/gateway/pipeline/detours.rs` asks it, `peer/witnesses.rs` the other members
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`
 //! - GETLEASE and GUARD: `command/cache`; the leases: `store/observe/fill_leases.rs`; whether readers wait:
 //!   `hub/key_shapes`; the wait for a key of another node: `server/gateway/pipeline/fills.rs`
@@ -124,6 +125,7 @@
 //! - **client tracking**: the server remembers the keys that clients have cached, and sends invalidations.
 //! - **control thread**: the thread of a node for Raft, gossip, leases and the decisions on slots.
 //! - **database slot**: in a cluster, the one slot of a database from 1 to 15. It has a shard of its own.
+//! - **detour**: a read of the gateway that asks its primary over another link, and then the replicas.
 //! - **drain**: a node migrates all its slots to others, then leaves the cluster.
 //! - **eviction**: removal of keys because `maxmemory` is reached.
 //! - **expiry**: removal of keys or hash fields whose TTL has ended.
@@ -178,6 +180,7 @@
 //! - **voter**: a member that takes part in Raft.
 //! - **wait in vain**: a wait for a fill that ends without one.
 //! - **wave**: the parts of a transaction over several slots that the gateway sends at the same time.
+//! - **witness**: a member that states its slot table and its copies, so that the answer of a replica can be checked.
 //! - **worker**: a thread that serves its share of the client connections.
 #![deny(unsafe_code, unsafe_op_in_unsafe_fn)]
 

@@ -337,7 +337,7 @@ pub const GATEWAY_STALE_BLOCK_MS: u64 = 2000;
 /// An upstream link is closed after this long without use.
 pub const GATEWAY_IDLE_MS: u64 = 60_000;
 /// Interval at which a worker checks its upstream links.
-pub const GATEWAY_TICK_MS: u64 = 250;
+pub const GATEWAY_TICK_MS: u64 = 100;
 /// Size of a read from an upstream link.
 pub const GATEWAY_READ_BYTES: usize = 64 * 1024;
 

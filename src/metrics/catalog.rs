@@ -252,6 +252,8 @@ catalog! {
     GATEWAY_RETRIES = Counter "larder_gateway_retries_total" []
         "Gateway requests, or parts of one, that were retried because their slot had moved or a node was \
          unreachable.";
+    GATEWAY_REPLICA_READS = Counter "larder_gateway_replica_reads_total" []
+        "Gateway reads, or parts of one, that replicas answered because their primary did not.";
     GATEWAY_SPLIT_TRANSACTIONS = Counter "larder_gateway_split_transactions_total" []
         "Transactions with keys of several slots that the gateway ran as one transaction for each slot.";
     GATEWAY_ERRORS = Counter "larder_gateway_errors_total" []

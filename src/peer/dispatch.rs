@@ -24,7 +24,7 @@ use crate::peer::transport::net::BoxFuture;
 use crate::peer::transport::peer_error::PeerError;
 use crate::peer::transport::pool::RequestHandler;
 use crate::peer::transport::threads::run_on;
-use crate::peer::{pubsub, reports};
+use crate::peer::{pubsub, reports, witnesses};
 
 /// Handles the messages of other nodes; see the module.
 pub struct RpcServer {
@@ -131,7 +131,7 @@ async fn handle_request(
         }),
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
-        RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
+        RpcRequest::GetVoters => return witnesses::answer(node),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
         | RpcRequest::PrepareHandOver { table, .. } => {

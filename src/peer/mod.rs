@@ -24,6 +24,7 @@
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `pubsub`, `pubsub_state`: send published messages to other nodes, and receive theirs
 //! - `reports`: fetches the reports of other nodes for the overview
+//! - `witnesses`: asks the members whether the answer of a replica may go to a client
 //! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
 //! - `tick`: the common tick of the periodic tasks
@@ -50,3 +51,4 @@ pub mod table_client;
 mod task_yield;
 pub mod tick;
 pub mod transport;
+mod witnesses;

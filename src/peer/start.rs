@@ -47,6 +47,7 @@ use crate::peer::transport::net::{Net, PeerListener};
 use crate::peer::transport::noise::Secrets;
 use crate::peer::transport::pool::{ConnectionPool, Identity};
 use crate::peer::transport::threads::NodeThreads;
+use crate::peer::witnesses;
 
 /// Settings of a node.
 #[derive(Clone, Debug)]
@@ -305,6 +306,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
     tokio::spawn(status::publish_status(Arc::clone(node), Arc::clone(&queues)));
     tokio::spawn(reports::fetch_when_wanted(Arc::clone(node)));
+    tokio::spawn(witnesses::ask_when_wanted(Arc::clone(node)));
     tokio::spawn(events::follow_tables(Arc::clone(node)));
     tokio::spawn(events::follow_state(Arc::clone(node)));
     tokio::spawn(publish_vote_failure(node.consensus().clone(), node.gossip().clone()));

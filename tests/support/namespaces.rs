@@ -167,7 +167,7 @@ impl Network {
 
     /// Drops all frames from the first places to the second ones.
     #[track_caller]
-    fn drop_frames(&self, from: &[usize], to: &[usize]) {
+    pub fn drop_frames(&self, from: &[usize], to: &[usize]) {
         for place in from {
             self.set_neighbours(*place, to.iter().map(|other| (*other, NOWHERE.to_owned())));
         }

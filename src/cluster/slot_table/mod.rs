@@ -23,6 +23,7 @@ mod placed;
 pub mod replica_plan;
 pub mod settings;
 pub mod validate;
+pub mod witnesses;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -82,6 +82,8 @@ pub enum LinkMessage<'a> {
     Client(LinkClient),
     /// The times in the next RESTORE are those of another node; `None` ends that.
     Clocks(Option<ClockReadings>),
+    /// The reads of this link may use the copies of other nodes' slots.
+    ReadCopies,
 }
 
 impl<'a> LinkMessage<'a> {

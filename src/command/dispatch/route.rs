@@ -122,22 +122,28 @@ fn covers_cluster(session: &Session, command: &Command) -> bool {
         && !session.subscriber_only()
 }
 
-/// Returns whether a command may read from this node's copy of a slot that another node serves: after READONLY,
-/// the client accepts outdated values.
+/// Returns whether a command may read from this node's copy of a slot that another node serves. After READONLY,
+/// the client accepts outdated values. A gateway checks itself whether it may use the answer.
 ///
-/// Transactions and scripts run at the primary. So do commands whose client waits for changes or caches the keys,
-/// and PFCOUNT, which caches its result in the value.
+/// Transactions run at the primary. So do commands whose client caches the keys.
 #[cold]
 pub fn reads_replica(hub: &Hub, session: &Session, command: &Command, slot: Slot) -> bool {
-    let spec = command.spec;
     session.reads_replicas
-        && spec.has(READONLY)
+        && may_read_copy(command.spec)
+        && session.transaction.is_none()
+        && !session.caching.on
+        && !hub.keyspace.has_copy_losses()
+        && hub.cluster.router.has_copy(slot)
+}
+
+/// Returns whether a replica can answer a command. Scripts need the primary. So do commands that wait for changes,
+/// PFCOUNT, which caches its result in the value, and commands without keys, which do not see a copy.
+pub fn may_read_copy(spec: &Spec) -> bool {
+    spec.has(READONLY)
+        && spec.has_keys()
         && !spec.has(BLOCKING)
         && !spec.has(MAY_REPLICATE)
         && spec.group != CommandGroup::Scripting
-        && session.transaction.is_none()
-        && !session.caching.on
-        && hub.cluster.router.has_copy(slot)
 }
 
 /// On a link from another node's gateway, later requests to the slot are rejected until the gateway has read

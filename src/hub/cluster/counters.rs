@@ -54,6 +54,8 @@ counters! {
     pub struct GatewayCounters {
         /// Requests, or parts of one, retried because their slot had moved or a node was unreachable.
         retries = GATEWAY_RETRIES [];
+        /// Reads, or parts of one, that replicas have answered.
+        replica_reads = GATEWAY_REPLICA_READS [];
         /// Transactions that ran as one transaction for each slot.
         split_transactions = GATEWAY_SPLIT_TRANSACTIONS [];
         /// Requests, or parts of one, that failed.

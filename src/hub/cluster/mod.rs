@@ -8,6 +8,7 @@ mod forecast;
 pub mod links;
 pub mod outages;
 pub mod sentinel;
+pub mod witnesses;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -29,6 +30,7 @@ use crate::hub::clients::{Client, signal};
 use crate::hub::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::hub::cluster::links::GatewayLinks;
 use crate::hub::cluster::outages::Outages;
+use crate::hub::cluster::witnesses::Witnesses;
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::store::keyspace::Keyspace;
 
@@ -248,6 +250,7 @@ pub struct ClusterHandle {
     /// Refusals by other nodes that the gateway's upstreams have acknowledged.
     pub gateway_refusal_acks: AtomicU64,
     pub gateway_links: GatewayLinks,
+    pub witnesses: Witnesses,
     pub gateway_outages: Outages,
     /// Durations of the final pauses of migrations.
     pause_times: Mutex<Histogram>,
@@ -273,6 +276,7 @@ impl ClusterHandle {
             gateway_upstreams: AtomicU64::new(0),
             gateway_refusal_acks: AtomicU64::new(0),
             gateway_links: GatewayLinks::default(),
+            witnesses: Witnesses::default(),
             gateway_outages: Outages::default(),
             pause_times: Mutex::default(),
             status: RwLock::default(),

@@ -35,6 +35,7 @@ use crate::base::lock::{Mutex, RwLock};
 use crate::base::rng::Rng;
 use crate::cluster::generation::Generation;
 use crate::cluster::id::NodeId;
+use crate::cluster::slot_table::witnesses::LogEnd;
 use crate::cluster::slot_table::{ChangeResult, SlotTable, TableChange};
 
 use crate::peer::raft::state_machine::TableStateMachine;
@@ -216,6 +217,13 @@ impl Consensus {
     /// Leader, voters and this node's role.
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.shared.status.subscribe()
+    }
+
+    /// The table and the voters after the last entry in this node's log; `None` while it has not applied that entry, or
+    /// the voters are being replaced. No entry that this node has acknowledged before the call is missing.
+    pub fn log_end(&self) -> Option<LogEnd> {
+        let voters = status::settled_voters(&self.raft(), &self.shared.storage)?;
+        Some(LogEnd { table: self.shared.table.borrow().full_version(), voters })
     }
 
     /// Whether this node was ever a voter or learner in the current generation.

@@ -62,7 +62,8 @@ pub enum RpcRequest {
     RenewLease(LeaseRequest),
     /// A slot table change for the leader.
     Propose(TableChange),
-    /// Request for the current voters.
+    /// Request for the current voters. The payload of the response is the node's statement as a
+    /// [witness](crate::cluster::slot_table::witnesses).
     GetVoters,
     /// Request for a newer slot table.
     FetchTable { newer_than: TableVersion },

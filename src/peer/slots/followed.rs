@@ -130,12 +130,15 @@ impl SlotOwnership {
 
     /// Ends all copies in a database if the store has dropped some of their keys.
     pub(super) fn drop_flushed_copies(&self, state: &mut OwnershipState) {
-        let databases = self.hub.keyspace.take_copy_losses();
-        if databases != 0 {
-            let followed = state.copies.followed.iter();
-            let lost = followed.filter(|slot| databases >> slot.database() & 1 != 0).collect();
-            self.discard(state, &lost);
+        if !self.hub.keyspace.has_copy_losses() {
+            return;
         }
+        // Until now, the losses themselves have kept clients from reading the copies.
+        self.hub.cluster.router.set_copies(&SlotSet::default());
+        let databases = self.hub.keyspace.take_copy_losses();
+        let followed = state.copies.followed.iter();
+        let lost = followed.filter(|slot| databases >> slot.database() & 1 != 0).collect();
+        self.discard(state, &lost);
     }
 
     fn discard(&self, state: &mut OwnershipState, slots: &SlotSet) {
@@ -234,6 +237,11 @@ impl SlotOwnership {
         let mut state = self.state.lock();
         self.drop_flushed_copies(&mut state);
         state.copies.revision
+    }
+
+    /// The slots of which this node has a copy, complete or not.
+    pub fn followed(&self) -> SlotSet {
+        self.state.lock().copies.followed.clone()
     }
 
     /// The copies of the slots that a node owns by the current table.

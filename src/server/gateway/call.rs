@@ -17,6 +17,8 @@ pub struct ReplyNotifier {
     pub copies_replies: Cell<bool>,
     /// A request has failed or was refused.
     pub has_failures: Cell<bool>,
+    /// A request waits on an upstream that has been silent for long.
+    pub has_overdue: Cell<bool>,
     /// Size of the replies that the client has not taken yet.
     pub buffered_bytes: Cell<usize>,
     /// Expected size of the next reply: the largest recent one, reduced by an eighth with each smaller reply.
@@ -32,6 +34,7 @@ impl ReplyNotifier {
             account,
             copies_replies: Cell::new(false),
             has_failures: Cell::new(false),
+            has_overdue: Cell::new(false),
             buffered_bytes: Cell::new(0),
             expected_reply_bytes: expected_bytes,
         })
@@ -78,6 +81,7 @@ pub struct UpstreamCall {
     outcome: RefCell<CallOutcome>,
     /// The part of a long reply that has arrived.
     arrived: Cell<Charge>,
+    is_overdue: Cell<bool>,
 }
 
 impl Drop for UpstreamCall {
@@ -93,6 +97,7 @@ impl UpstreamCall {
             notifier: Rc::clone(notifier),
             outcome: RefCell::new(CallOutcome::Pending),
             arrived: Cell::default(),
+            is_overdue: Cell::new(false),
         })
     }
 
@@ -119,6 +124,23 @@ impl UpstreamCall {
     /// Whether the upstream failed after the request was sent.
     pub fn is_lost(&self) -> bool {
         matches!(*self.outcome.borrow(), CallOutcome::Lost)
+    }
+
+    /// Whether its upstream has failed, or has been silent for long and has not answered since.
+    pub fn is_stuck(&self) -> bool {
+        match *self.outcome.borrow() {
+            CallOutcome::Pending => self.is_overdue.get(),
+            CallOutcome::Unsent | CallOutcome::Lost => true,
+            CallOutcome::Reply(_) | CallOutcome::Refused(_) => false,
+        }
+    }
+
+    /// Tells the client that the upstream has been silent for long.
+    #[cold]
+    pub fn mark_overdue(&self) {
+        self.is_overdue.set(true);
+        self.notifier.has_overdue.set(true);
+        self.notifier.wake();
     }
 
     /// Counts the `bytes` of an incomplete reply. Returns false if the reply must be dropped.

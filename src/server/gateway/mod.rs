@@ -70,5 +70,6 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
         let pause_ms = if pool.has_silent_upstream() { GATEWAY_RETRY_MS } else { GATEWAY_TICK_MS };
         sleep(Duration::from_millis(pause_ms)).await;
         pool.close_stale();
+        pool.mark_overdue_calls();
     }
 }

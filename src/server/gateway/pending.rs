@@ -54,6 +54,8 @@ pub struct RequestPart {
     pub client: Option<LinkClient>,
     /// Its client, if the part may take a fill lease. The other node needs only the user.
     pub user: Option<Rc<Caller>>,
+    /// It has been sent as a detour, so further attempts wait for the time of a retry.
+    pub has_taken_detour: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Unix time of the last attempt to send or run it; 0 before the first.
@@ -83,6 +85,7 @@ impl RequestPart {
             caller: None,
             client: None,
             user: None,
+            has_taken_detour: false,
             redirects: 0,
             tried_ms: 0,
             held_since_ms: 0,

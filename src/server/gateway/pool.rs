@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ahash::RandomState;
 use tokio::sync::{Notify, Semaphore};
@@ -15,10 +16,19 @@ use crate::cluster::slot_table::Member;
 use crate::hub::Hub;
 use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
 
+/// Part of `cluster-node-timeout` after which a read no longer waits for a silent upstream alone. A replica is asked after
+/// two such times.
+const PATIENCES_PER_NODE_TIMEOUT: u32 = 16;
+
+type UpstreamMap = RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>;
+
 /// The worker's links to other nodes.
 pub struct UpstreamPool {
     pub(super) hub: Arc<Hub>,
-    shared: RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>,
+    shared: UpstreamMap,
+    /// Upstreams for the detours of reads, to primaries and to replicas. No write delays them.
+    for_detours: UpstreamMap,
+    for_replicas: UpstreamMap,
     /// Upstreams for scripts. A slow script delays only those that were sent after it before it was known to be
     /// slow, or when all [`GATEWAY_SCRIPT_UPSTREAMS`] are in use.
     for_scripts: RefCell<HashMap<UpstreamKey, Vec<Rc<Upstream>>>>,
@@ -39,6 +49,8 @@ impl UpstreamPool {
         Self {
             hub: Arc::clone(hub),
             shared: RefCell::default(),
+            for_detours: RefCell::default(),
+            for_replicas: RefCell::default(),
             for_scripts: RefCell::default(),
             dedicated: RefCell::default(),
             spare: RefCell::default(),
@@ -55,11 +67,44 @@ impl UpstreamPool {
 
     /// Returns the shared upstream with this key, and opens it if necessary. Right after a failure it is closed.
     pub fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
-        let mut upstreams = self.shared.borrow_mut();
+        self.find_or_open(&self.shared, key, Purpose::Requests)
+    }
+
+    /// As [`Self::shared_upstream`], for the detour of a read.
+    pub fn detour_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+        self.find_or_open(&self.for_detours, key, Purpose::Requests)
+    }
+
+    /// As [`Self::shared_upstream`], for a read from a replica.
+    pub fn replica_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+        self.find_or_open(&self.for_replicas, key, Purpose::Copies)
+    }
+
+    /// The upstreams of which there is one for each key.
+    fn keyed(&self) -> [&UpstreamMap; 3] {
+        [&self.shared, &self.for_detours, &self.for_replicas]
+    }
+
+    /// The time for which a read waits for one node before it asks elsewhere, too.
+    pub fn patience(&self) -> Duration {
+        Duration::from_millis(self.hub.config.load().cluster_node_timeout) / PATIENCES_PER_NODE_TIMEOUT
+    }
+
+    /// Marks the calls on silent shared upstreams, so that reads take a detour.
+    pub fn mark_overdue_calls(&self) {
+        let patience = self.patience();
+        for upstream in self.shared.borrow().values().filter(|upstream| upstream.is_silent_for(patience)) {
+            upstream.mark_overdue();
+        }
+    }
+
+    #[inline]
+    fn find_or_open(&self, upstreams: &UpstreamMap, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
+        let mut upstreams = upstreams.borrow_mut();
         match upstreams.get(&key) {
             Some(upstream) if !upstream.needs_successor() => Rc::clone(upstream),
             _ => {
-                let upstream = self.open(key, Purpose::Requests);
+                let upstream = self.open(key, purpose);
                 upstreams.insert(key, Rc::clone(&upstream));
                 upstream
             }
@@ -107,9 +152,9 @@ impl UpstreamPool {
 
     /// Closes the upstreams that several clients share, and the spare ones. Their pending requests fail.
     pub fn close_shared(&self) {
-        let shared = self.shared.take();
+        let keyed = self.keyed().map(RefCell::take);
         let for_scripts = self.for_scripts.take();
-        for upstream in shared.values().chain(for_scripts.values().flatten()) {
+        for upstream in keyed.iter().flat_map(HashMap::values).chain(for_scripts.values().flatten()) {
             upstream.close();
         }
         self.spare_max.set(0);
@@ -120,7 +165,7 @@ impl UpstreamPool {
 
     /// Waits until the pool has an upstream.
     pub async fn wait_until_used(&self) {
-        let is_empty = self.shared.borrow().is_empty()
+        let is_empty = self.keyed().iter().all(|upstreams| upstreams.borrow().is_empty())
             && self.for_scripts.borrow().is_empty()
             && self.dedicated.borrow().is_empty();
         if is_empty {
@@ -152,7 +197,9 @@ impl UpstreamPool {
             }
             !upstream.is_closed()
         };
-        self.shared.borrow_mut().retain(|_, upstream| is_usable(upstream));
+        for upstreams in self.keyed() {
+            upstreams.borrow_mut().retain(|_, upstream| is_usable(upstream));
+        }
         self.for_scripts.borrow_mut().retain(|_, upstreams| {
             upstreams.retain(|upstream| is_usable(upstream));
             !upstreams.is_empty()

@@ -32,6 +32,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -102,6 +103,8 @@ pub enum Purpose {
     /// Requests that are answered at once.
     #[default]
     Requests,
+    /// Reads that the other node may answer as a replica.
+    Copies,
     /// Blocking commands of one client.
     Blocking,
     /// Scripts, which may run for any time, and requests that wait for their end.
@@ -139,6 +142,8 @@ struct UpstreamState {
     /// The client that the other node knows.
     caller: Option<Rc<Caller>>,
     client: Option<LinkClient>,
+    /// Its calls are marked as overdue until the next input.
+    is_overdue: bool,
     /// An acknowledgement was sent and not answered yet.
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
@@ -171,8 +176,11 @@ impl Upstream {
             OwnedArgs::from_slices(&["SELECT", &key.database.to_string()]).as_args().encode_into(&mut select);
             state.push(None, &select.into(), 1);
         }
-        if purpose == Purpose::Requests {
+        if matches!(purpose, Purpose::Requests | Purpose::Copies) {
             state.push_message(LinkMessage::Share);
+        }
+        if purpose == Purpose::Copies {
+            state.push_message(LinkMessage::ReadCopies);
         }
         let upstream = Rc::new(Self { hub: Arc::clone(hub), key, state: RefCell::new(state) });
         hub.cluster.gateway_upstreams.fetch_add(1, Ordering::Relaxed);
@@ -245,6 +253,11 @@ impl Upstream {
             }
             return;
         }
+        if state.is_overdue
+            && let Some(call) = &call
+        {
+            call.mark_overdue();
+        }
         let was_idle = state.output.is_empty();
         state.push(call, bytes, replies);
         if state.in_flight.len() == 1 {
@@ -287,6 +300,23 @@ impl Upstream {
             let mut message = Vec::new();
             LinkMessage::Client(client).encode_into(&mut message);
             self.push(None, &message.into(), 1);
+        }
+    }
+
+    /// Whether requests have been waiting for this long without any input.
+    pub fn is_silent_for(&self, time: Duration) -> bool {
+        let state = self.state.borrow();
+        let silent_ns = self.hub.clock.mono_ns().saturating_sub(state.last_heard_ns);
+        !state.in_flight.is_empty() && Duration::from_nanos(silent_ns) >= time
+    }
+
+    /// Marks the pending calls as overdue, and also those that follow before the next input.
+    pub fn mark_overdue(&self) {
+        let mut state = self.state.borrow_mut();
+        if !std::mem::replace(&mut state.is_overdue, true) {
+            for call in state.in_flight.iter().filter_map(|request| request.call.as_ref()) {
+                call.mark_overdue();
+            }
         }
     }
 
@@ -415,6 +445,7 @@ impl Upstream {
                 Poll::Ready(_) => {}
             }
             state.last_heard_ns = self.hub.clock.mono_ns();
+            state.is_overdue = false;
             let acks_before = state.refusal_acks;
             state.receive(input)?;
             if state.refusal_acks != acks_before {

@@ -307,6 +307,11 @@ impl Keyspace {
         self.copy_losses.swap(0, Ordering::AcqRel)
     }
 
+    /// Whether [`Self::take_copy_losses`] would return a database.
+    pub fn has_copy_losses(&self) -> bool {
+        self.copy_losses.load(Ordering::Acquire) != 0
+    }
+
     /// The slot that a snapshot has saved in part. Only writes to it may have to [wait](Db::delays_write).
     pub fn open_slot(&self) -> Option<Slot> {
         Slot::new(self.open_slot.load(Ordering::Relaxed))

@@ -12,6 +12,7 @@ use larder::cluster::forecast::{KeyCount, NodeMemory};
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::saved_node::SavedNode;
 use larder::cluster::slot_table::SlotTable;
+use larder::cluster::slot_table::witnesses::Statement;
 use larder::command::acl::sources::AgreedUsers;
 use larder::command::core::link::{LinkMessage, PROVISIONAL, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
@@ -63,6 +64,7 @@ fn requests_and_responses_are_frozen() {
     check_messages("hello", &encode_all(PeerHello::encode), |bytes| meaning(&PeerHello::decode(bytes).ok()?));
     check_rpc::<RpcRequest>("rpc-request");
     check_rpc::<RpcResponse>("rpc-response");
+    check_rpc::<Statement>("witness-statement");
     check_postcard::<RaftMessage>("raft-message");
     check_postcard::<RaftReply>("raft-reply");
     check_postcard::<SlotTable>("slot-table");

@@ -31,6 +31,7 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
         }
         LinkMessage::Client(client) => link.client = Some(client),
         LinkMessage::Clocks(clocks) => link.clocks = clocks,
+        LinkMessage::ReadCopies => session.reads_replicas = true,
         LinkMessage::TrackFor(id) => tracking::track_next_for(hub, session, id),
         LinkMessage::Cover(ranges) => {
             // A command with invalid ranges covers no slot, which the gateway reports.

@@ -173,7 +173,10 @@ fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Option<Error>
 }
 
 /// Passes the request of a part to `read`.
-fn with_request<T>(part: &RequestPart, read: impl FnOnce(&'static Command, Args<'_>) -> T) -> Option<T> {
+pub(super) fn with_request<T>(
+    part: &RequestPart,
+    read: impl FnOnce(&'static Command, Args<'_>) -> T,
+) -> Option<T> {
     let mut scanner = Scanner::new();
     let Scan::Request { .. } = scanner.scan(&part.bytes, &RequestLimits::new(REQUEST_MAX_BYTES, true)) else {
         return None;

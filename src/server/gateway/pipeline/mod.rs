@@ -17,6 +17,8 @@
 //! - SELECT waits until nothing is pending, so no request overtakes one of another database.
 //! - A read whose upstream was lost is not retried if a later write may have been executed.
 //!
+//! A read whose upstream has failed or is silent may be answered by a replica (see `detours`).
+//!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
 //! of the client wait. A read that waits under GUARD is repeated instead (see `fills`).
 //!
@@ -29,6 +31,7 @@
 //! `Config::backlog_bytes`, except for the first request.
 
 mod dedicated;
+mod detours;
 mod fills;
 mod retries;
 mod room;
@@ -556,6 +559,9 @@ impl Pipeline {
         }
         if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
+        }
+        if self.notifier.has_overdue.take() || self.notifier.has_failures.get() {
+            self.withdraw_reads(context);
         }
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
             self.retry_or_fail(context, out.proto(), fired);

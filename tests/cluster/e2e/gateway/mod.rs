@@ -12,6 +12,7 @@ mod field_expiry;
 mod fills;
 mod limits;
 mod order;
+mod replica_reads;
 mod scans;
 mod scripts;
 mod statistics;

@@ -1,0 +1,262 @@
+//! Detours: reads whose upstream has failed or is silent ask the primary over another link, and then its replicas.
+//!
+//! The primary comes first, because its shared upstream is also silent behind a write that waits for a replica. Its
+//! answer wins at any time. The answer of a replica counts only with the statements of the
+//! [witnesses](crate::cluster::slot_table::witnesses). A failed or silent link proves nothing, and only starts the
+//! detour. `src/cluster/README.md` has the rules R19 and R20.
+//!
+//! A detour is a retry, so it starts when all earlier requests of its slot are done, and later ones wait for its end.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::Pipeline;
+use super::fills::with_request;
+use crate::base::limits::GATEWAY_RETRY_MS;
+use crate::base::slot::Slot;
+use crate::cluster::id::NodeProcess;
+use crate::cluster::routing::RoutingView;
+use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::{Member, SlotTable};
+use crate::command::core::link::Refusal;
+use crate::command::dispatch::route::may_read_copy;
+use crate::config::choices::WriteAcks;
+use crate::hub::clients::flag;
+use crate::hub::cluster::counters::increment;
+use crate::hub::cluster::witnesses::{Audience, Statements};
+use crate::resp::reply::Proto;
+use crate::server::gateway::account::PartReply;
+use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::server::gateway::context::GatewayContext;
+use crate::server::gateway::pending::{PartState, RequestKind, RequestPart};
+use crate::server::gateway::pool::UpstreamPool;
+use crate::server::gateway::upstream::{Upstream, UpstreamKey};
+
+/// Time between two checks of a detour that waits.
+const CHECK: Duration = Duration::from_millis(GATEWAY_RETRY_MS);
+
+impl Pipeline {
+    /// Defers the reads that can take a detour, if their upstream has failed or is silent. So their first detour
+    /// begins without the pause of a retry, and also during an outage in which other requests fail at once.
+    #[cold]
+    pub(super) fn withdraw_reads(&mut self, context: &GatewayContext<'_>) {
+        let view = context.worker.hub.cluster.router.view();
+        // A later request of these slots may have run, so a new answer could overtake it.
+        let mut later_slots = SlotSet::default();
+        for request in self.pending.iter_mut().rev() {
+            for part in &mut request.parts {
+                let Some(slot) = part.slot() else { continue };
+                let is_stuck = match &part.state {
+                    PartState::Unsent | PartState::Deferred => continue,
+                    PartState::Sent(call) => call.is_stuck() && !part.has_taken_detour,
+                    PartState::Done(_) => false,
+                };
+                if is_stuck
+                    && !later_slots.contains(slot)
+                    && route(context, &view, request.kind, part).is_some()
+                {
+                    part.state = PartState::Deferred;
+                    self.has_deferred = true;
+                } else {
+                    later_slots.insert(slot);
+                }
+            }
+        }
+    }
+
+    /// Sends a part again as a detour. Returns false if it cannot take one.
+    pub(super) fn begin_detour(
+        &self,
+        context: &GatewayContext<'_>,
+        view: &RoutingView,
+        proto: Proto,
+        kind: RequestKind,
+        part: &mut RequestPart,
+    ) -> bool {
+        let Some((slot, primary)) = route(context, view, kind, part) else { return false };
+        let call = UpstreamCall::new(&self.notifier);
+        part.state = PartState::Sent(Rc::clone(&call));
+        part.has_taken_detour = true;
+        let read = RequestPart {
+            client: part.client,
+            user: part.user.clone(),
+            ..RequestPart::new(part.target, part.bytes.clone(), 1)
+        };
+        let key = UpstreamKey { address: primary.peer_address, proto, database: slot.database() };
+        let primary = primary.process();
+        let pool = Rc::clone(context.upstreams);
+        let account = Rc::clone(&self.notifier.account);
+        let copies_replies = self.notifier.copies_replies.get();
+        spawn_local(async move {
+            let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+            let notifier = ReplyNotifier::new(waker, account);
+            notifier.copies_replies.set(copies_replies);
+            let mut detour = Detour { pool, notifier, read, slot, primary, key, call };
+            let outcome = detour.run().await;
+            detour.call.complete(outcome);
+        });
+        true
+    }
+}
+
+/// The slot and the primary of a part that can take a detour.
+fn route<'a>(
+    context: &GatewayContext<'_>,
+    view: &'a RoutingView,
+    kind: RequestKind,
+    part: &RequestPart,
+) -> Option<(Slot, &'a Member)> {
+    let slot = part.slot()?;
+    let primary = view.owner(slot).filter(|owner| owner.id != view.node_id && owner.is_present())?;
+    // A replica would send no invalidation for a key that the client caches.
+    let is_plain =
+        kind == RequestKind::Plain && part.requests == 1 && !context.session.client.has(flag::TRACKING);
+    let is_possible = is_plain
+        && part.moved_to.is_none()
+        && context.worker.state.config().cluster_write_acks != WriteAcks::None
+        && view.table.in_sync(slot.number()).next().is_some()
+        && with_request(part, |command, _| may_read_copy(command.spec))?;
+    is_possible.then_some((slot, primary))
+}
+
+/// One read on its way to the primary and the replicas.
+struct Detour {
+    pool: Rc<UpstreamPool>,
+    notifier: Rc<ReplyNotifier>,
+    read: RequestPart,
+    slot: Slot,
+    primary: NodeProcess,
+    /// The key of the upstream to the primary.
+    key: UpstreamKey,
+    /// The call that the client waits for.
+    call: Rc<UpstreamCall>,
+}
+
+impl Detour {
+    /// Returns the result for the client's call: a reply, or a reason for a retry.
+    async fn run(&mut self) -> CallOutcome {
+        let mut outcome = CallOutcome::Unsent;
+        let upstream = self.pool.detour_upstream(self.key);
+        if self.has_room(&upstream) {
+            self.read.send(&self.pool.hub, &upstream, &self.notifier);
+            if let PartState::Sent(call) = &self.read.state {
+                outcome = tokio::select! {
+                    biased;
+                    outcome = outcome_of(call) => outcome,
+                    outcome = self.ask_replicas_during_silence(&upstream) => return outcome,
+                };
+            }
+        }
+        match outcome {
+            CallOutcome::Unsent | CallOutcome::Lost | CallOutcome::Refused(Refusal::ClusterDown) => {
+                self.ask_replicas().await.map_or(outcome, CallOutcome::Reply)
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn has_room(&self, upstream: &Upstream) -> bool {
+        !upstream.is_full(self.pool.hub.config.load().backlog_bytes())
+    }
+
+    /// Asks the replicas whenever the primary is silent, until they answer, the table has it as absent or replaced, or the client
+    /// has left.
+    async fn ask_replicas_during_silence(&self, to_primary: &Upstream) -> CallOutcome {
+        loop {
+            if to_primary.is_silent_for(self.pool.patience())
+                && let Some(reply) = self.ask_replicas().await
+            {
+                return CallOutcome::Reply(reply);
+            }
+            sleep(CHECK).await;
+            let view = self.pool.hub.cluster.router.view();
+            let owner = view.owner(self.slot).filter(|owner| owner.is_present());
+            if owner.map(Member::process) != Some(self.primary) || Rc::strong_count(&self.call) == 1 {
+                return CallOutcome::Unsent;
+            }
+        }
+    }
+
+    /// Returns the answer of the in-sync replicas, if it may go to the client.
+    async fn ask_replicas(&self) -> Option<PartReply> {
+        let hub = &self.pool.hub;
+        let view = hub.cluster.router.view();
+        // The agreed settings of a table are in effect before its view is.
+        let acks = hub.config.load().cluster_write_acks;
+        let needs_each = match acks {
+            WriteAcks::None => return None,
+            WriteAcks::Auto => false,
+            WriteAcks::All => true,
+        };
+        let mut answer: Option<PartReply> = None;
+        for replica in view.table.in_sync(self.slot.number()) {
+            let reply = self.ask_replica(replica).await;
+            if needs_each {
+                // One replica may have a write that another one, which can take over, lacks (R20).
+                let reply =
+                    reply.filter(|reply| answer.as_ref().is_none_or(|first| first.bytes == reply.bytes));
+                answer = Some(reply?);
+            } else if reply.is_some() {
+                answer = reply;
+                break;
+            }
+        }
+        let answer = answer?;
+        let audience = if needs_each { Audience::Members } else { Audience::Voters };
+        timeout(self.pool.patience(), self.confirm(&view.table, audience)).await.ok()??;
+        increment(&hub.cluster.gateway.replica_reads);
+        Some(answer)
+    }
+
+    /// Returns the reply of a replica; `None` if it has no complete copy, or is unreachable or silent.
+    async fn ask_replica(&self, replica: &Member) -> Option<PartReply> {
+        let upstream = self.pool.replica_upstream(UpstreamKey { address: replica.peer_address, ..self.key });
+        let is_silent = || upstream.is_silent_for(self.pool.patience());
+        if is_silent() || !self.has_room(&upstream) {
+            return None;
+        }
+        let call = upstream.send(&self.notifier, &self.read.bytes, 1);
+        let mut outcome = pin!(outcome_of(&call));
+        loop {
+            match timeout(CHECK, &mut outcome).await {
+                Ok(CallOutcome::Reply(reply)) => return Some(reply),
+                Err(_) if !is_silent() => {}
+                Ok(_) | Err(_) => return None,
+            }
+        }
+    }
+
+    /// Waits until the witnesses have confirmed the table. `None` if this node gets a later one.
+    async fn confirm(&self, table: &SlotTable, audience: Audience) -> Option<()> {
+        let cluster = &self.pool.hub.cluster;
+        let question = cluster.witnesses.ask(audience);
+        let is_confirmed = |statements: &Statements| {
+            let statement_of = |id| statements.of(id, question);
+            table.is_newest_by(statement_of)
+                && (audience == Audience::Voters || table.has_all_copies_in_sync_by(self.slot, statement_of))
+        };
+        let mut statements = cluster.witnesses.subscribe();
+        while cluster.router.view().table.full_version() == table.full_version() {
+            if let Ok(confirmed) = timeout(CHECK, statements.wait_for(is_confirmed)).await {
+                return confirmed.ok().map(drop);
+            }
+            // A voter may have applied its last entry by now.
+            cluster.witnesses.ask(audience);
+        }
+        None
+    }
+}
+
+/// Waits for the result of a call whose notifier wakes this task.
+fn outcome_of(call: &UpstreamCall) -> impl Future<Output = CallOutcome> {
+    poll_fn(move |_| match call.take() {
+        CallOutcome::Pending => Poll::Pending,
+        outcome => Poll::Ready(outcome),
+    })
+}

@@ -1,0 +1,133 @@
+//! Reads do not wait for a node that does not answer. These clusters are patient, so no failover helps them.
+
+use std::net::SocketAddr;
+
+use super::{METRICS_PORT, connect, key_of, list, owner, start_measured};
+use crate::support::client::encode;
+use crate::support::cluster::Cluster;
+use crate::support::http;
+
+const KEYS: usize = 30;
+
+fn replica_reads(cluster: &Cluster, number: usize) -> usize {
+    let address = SocketAddr::new(cluster.address(number).ip(), METRICS_PORT);
+    let (_, page) = http::get(address, "/metrics").expect("metrics");
+    let value = page.lines().find_map(|line| line.strip_prefix("larder_gateway_replica_reads_total "));
+    value.and_then(|value| value.parse().ok()).expect("the metric")
+}
+
+/// Writes keys whose values are their names, and waits until the replicas have them.
+fn fill(cluster: &Cluster, database: usize) -> Vec<String> {
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
+    let mut client = connect(cluster, 0);
+    client.check(&format!("SELECT {database}"), "OK");
+    for key in &keys {
+        client.check(&format!("SET {key} {key} NX"), "OK");
+    }
+    keys
+}
+
+/// The node that has database 1.
+fn owner_of_database(cluster: &Cluster) -> usize {
+    let has_keys = |number: &usize| cluster.connect(*number).line("INFO keyspace").text().contains("db1:");
+    (0..3).find(has_keys).expect("a node has the database")
+}
+
+/// Reads all keys at each other gateway: one by one, in a pipeline, and in one command.
+fn read_without(cluster: &Cluster, lost: usize, database: usize, keys: &[String]) {
+    for number in (0..3).filter(|number| *number != lost) {
+        let mut client = connect(cluster, number);
+        client.check(&format!("SELECT {database}"), "OK");
+        for key in keys {
+            client.check(&format!("GET {key}"), &format!("\"{key}\""));
+        }
+        client.send_raw(&keys.iter().flat_map(|key| encode(&["GET", key])).collect::<Vec<u8>>());
+        for key in keys {
+            client.expect(&format!("\"{key}\""));
+        }
+        assert_eq!(list(&client.line(&format!("MGET {}", keys.join(" ")))), keys);
+        assert!(replica_reads(cluster, number) > 0, "node {number}");
+    }
+}
+
+#[test]
+fn replicas_answer_for_a_killed_leader() {
+    for flags in [
+        &["--guard", "yes"][..],
+        &["--cluster-write-acks", "all"],
+        &["--cluster-write-acks", "all", "--cluster-replicas", "2"],
+    ] {
+        let mut cluster = start_measured(flags);
+        let keys = fill(&cluster, 0);
+        let leader = cluster.leader();
+        cluster.kill(leader);
+        read_without(&cluster, leader, 0, &keys);
+    }
+}
+
+#[test]
+fn a_replica_answers_for_the_keys_of_a_database_but_not_for_its_size() {
+    let mut cluster = start_measured(&[]);
+    let keys = fill(&cluster, 1);
+    cluster.wait_ok();
+    let lost = owner_of_database(&cluster);
+    cluster.kill(lost);
+    read_without(&cluster, lost, 1, &keys);
+    let mut client = connect(&cluster, (lost + 1) % 3);
+    client.check("SELECT 1", "OK");
+    client.check("CONFIG SET gateway-hold-timeout 300", "OK");
+    assert!(client.line("DBSIZE").to_string().starts_with("-CLUSTERDOWN"));
+}
+
+#[test]
+fn replicas_answer_for_a_suspended_node_but_never_before_a_write_of_the_connection() {
+    let cluster = start_measured(&[]);
+    let mut keys = fill(&cluster, 0);
+    let written = key_of(&cluster, 2);
+    keys.retain(|key| *key != written);
+    cluster.signal(2, "STOP");
+    let mut writer = connect(&cluster, 0);
+    writer.send_raw(&[encode(&["SET", &written, "new"]), encode(&["GET", &written])].concat());
+    read_without(&cluster, 2, 0, &keys);
+    cluster.signal(2, "CONT");
+    // On a busy machine, the link may have timed out with the write.
+    let result = writer.reply().to_string();
+    assert!(result == "OK" || result.contains("may or may not have been executed"), "{result}");
+    let read = writer.reply().text();
+    assert!(read == "new" || result != "OK", "{read}");
+}
+
+#[test]
+fn no_replica_answers_without_acknowledgements_or_to_a_client_that_caches() {
+    for (acks, first) in [("none", "PING"), ("auto", "CLIENT TRACKING on BCAST")] {
+        let mut cluster = start_measured(&["--cluster-write-acks", acks]);
+        let key = key_of(&cluster, 2);
+        let mut client = connect(&cluster, 0).hello3();
+        assert!(!client.line(first).is_error());
+        client.check("CONFIG SET gateway-hold-timeout 300", "OK");
+        cluster.kill(2);
+        assert!(client.cmd(&["GET", &key]).to_string().starts_with("-CLUSTERDOWN"), "{acks}");
+    }
+}
+
+/// The write and the read share the gateway's link to the primary.
+#[test]
+fn a_read_passes_the_write_of_another_client_that_waits_for_a_suspended_replica() {
+    let cluster = start_measured(&[]);
+    let mut replica = cluster.connect(2);
+    replica.check("READONLY", "OK");
+    let mut candidates = (0..).map(|number| format!("key:{number}"));
+    let is_suitable =
+        |key: &String| owner(&cluster, key) == cluster.address(1) && !replica.cmd(&["GET", key]).is_error();
+    let deleted = candidates.find(is_suitable).expect("each node has replicas at each other one");
+    let read = format!("{{{deleted}}}read");
+    let mut writer = connect(&cluster, 0);
+    writer.check(&format!("MSETNX {deleted} v {read} v"), "1");
+    cluster.signal(2, "STOP");
+    writer.send(&["DEL", &deleted]);
+    let mut primary = cluster.connect(1);
+    cluster.wait("the key is deleted", || primary.cmd(&["EXISTS", &deleted]).integer() == 0);
+    connect(&cluster, 0).check(&format!("GET {read}"), "\"v\"");
+    let info = primary.line("INFO replication").text();
+    assert!(info.contains("connected_slaves:1\r\n"), "the read has waited for the removal of the replica");
+}
