@@ -110,7 +110,7 @@ impl Keyspace {
 
     /// Whether this node would soon drop the copies that grow further, so that their primaries should refuse writes.
     pub fn is_full_as_replica(&self) -> bool {
-        // A node that evicts may overdraw for its own writes, and then still has a part of the overdraft for copies.
+        // A node that evicts often overdraws for a while. It is full halfway from there to the end of the overdraft for copies.
         let overdrafts_bytes =
             self.limit_bytes() / OVERDRAFT_SHARE + self.limit_bytes() / COPY_OVERDRAFT_SHARE;
         let tolerated_bytes = if self.evicts() { overdrafts_bytes / 2 } else { 0 };

@@ -63,7 +63,9 @@ fn assert_no_warning(cluster: &Cluster) {
     let is_noise = |line: &&str| {
         ["WARN", "ERROR", "lease", " term ", "table version"].iter().any(|word| line.contains(word))
     };
-    assert_eq!(log.lines().find(is_noise), None, "{log}");
+    // On a busy machine, a node may remind of its wait for the first lease.
+    let mut lines = log.lines().filter(|line| !line.contains("INFO this node does not serve yet"));
+    assert_eq!(lines.find(is_noise), None, "{log}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::generation::Generation;
 use larder::cluster::id::{ClusterId, NodeProcess};
+use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{Member, SlotTable, TableChange};
 use larder::peer::slots::ownership::SlotOwnership;
 
@@ -110,6 +111,26 @@ fn slots_answer_with_an_error_until_their_node_returns_with_all_keys() {
     scene.rejoin();
     scene.check_own("EXISTS @kept @deleted", "2");
     scene.check_own("RPUSH @list c", "3");
+}
+
+#[test]
+fn an_owner_reports_the_slots_that_start_empty_against_the_table() {
+    let mut scene = Scene::new();
+    assert!(scene.own.ownership.take_unannounced_losses().is_empty());
+    // The table lists the other node as in sync with one slot, of which it has no copy.
+    let slots = vec![(scene.slot.number(), scene.slot.number())];
+    let changes =
+        vec![ReplicaChange { replica: scene.other.node.id, replica_incarnation: 1, joins: true, slots }];
+    let known = scene.table.version;
+    commit(
+        &mut scene.table,
+        &TableChange::SetInSync { id: scene.own.node.id, incarnation: 1, changes, known },
+    );
+    scene.install();
+    scene.declare_dead(0);
+    scene.check_other("EXISTS @kept", "0");
+    assert!(scene.other.ownership.take_unannounced_losses().iter().eq([scene.slot]));
+    assert!(scene.other.ownership.take_unannounced_losses().is_empty());
 }
 
 #[test]
