@@ -202,3 +202,18 @@ fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
         }
     }
 }
+
+#[test]
+fn it_ends_with_its_terminal() {
+    if !tool::is_installed("tmux", &["-V"]) {
+        return;
+    }
+    let server = Server::start(&[]);
+    let terminal = Terminal::start(server.address(), "NO_COLOR=1");
+    terminal.wait_for(&["quit"]);
+    let pid = fs::read_to_string(terminal.dir.path().join("pid")).expect("the file of the script");
+    drop(terminal);
+    // A process that has ended has no command line, even before its parent has waited for it.
+    let path = format!("/proc/{}/cmdline", pid.trim());
+    wait_until("the program ends", || fs::read(&path).unwrap_or_default().is_empty());
+}

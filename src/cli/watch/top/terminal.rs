@@ -2,7 +2,8 @@
 
 use std::env;
 use std::io;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
 use std::time::Duration;
 
 use ratatui::DefaultTerminal;
@@ -40,6 +41,7 @@ fn run(
     let now_ms = || clock.boot_ns() / 1_000_000;
     let has_color = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let replies = feed::start(target.clone())?;
+    let events = read_events()?;
     let mut screen = Screen::new(target.endpoint.clone(), first, now_ms());
     let mut next_frame_ms = 0;
     while stop_signal.try_recv().is_err() {
@@ -58,8 +60,8 @@ fn run(
             })?;
             next_frame_ms = now_ms() + FRAME_MS;
         }
-        if event::poll(KEY_WAIT)? {
-            match event::read()? {
+        if let Ok(event) = events.recv_timeout(KEY_WAIT) {
+            match event? {
                 Event::Key(key) if is_quit(key) => break,
                 Event::Key(key) => screen.press(key.code),
                 _ => {}
@@ -68,6 +70,13 @@ fn run(
         }
     }
     Ok(())
+}
+
+/// Reads keys on a thread of their own. crossterm never returns from a read of a closed terminal, and the program must end then.
+fn read_events() -> io::Result<Receiver<io::Result<Event>>> {
+    let (sender, events) = mpsc::sync_channel(0);
+    thread::Builder::new().spawn(move || while sender.send(event::read()).is_ok() {})?;
+    Ok(events)
 }
 
 /// In raw mode, Ctrl-C is a key and not a signal.
