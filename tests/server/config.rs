@@ -207,7 +207,7 @@ fn errors_are_one_line_with_exit_status_one() {
     let path = folder.path().join("wrong.toml");
     fs::write(&path, "# first\nhz = 10\nmaxmemory-polcy = \"allkeys-lru\"\n").expect("a file");
     let wrong = path.to_str().expect("UTF-8");
-    let cases: [(&[&str], &str); 16] = [
+    let cases: [(&[&str], &str); 15] = [
         (
             &["--check-config", wrong],
             "wrong.toml:3: unknown parameter 'maxmemory-polcy'; did you mean 'maxmemory-policy'?",

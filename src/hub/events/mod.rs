@@ -8,7 +8,7 @@
 //! - [`action`]: flushes, purges, changed settings, and clients that were cut off; the limit for floods of these
 //! - `young_keys`: notices that keys are evicted soon after their write
 //! - [`members`]: nodes that join, leave, fail or return
-//! - [`slots`]: rebalances
+//! - [`slots`]: the progress of rebalances
 //! - [`losses`]: slots that lose their keys
 //! - [`key_estimates`]: the numbers of keys in the events about slots
 
