@@ -109,6 +109,7 @@
 //! - a replica has diverged: `peer/replication/anti_entropy.rs`
 //! - a node restarts with its snapshot: `cluster/slot_table/membership.rs` decides, `peer/slots/restore.rs` executes
 //! - whether a node may drain, restart or stop now: `cluster/forecast`
+//! - the copies of a stopped node: `cluster/slot_table/stopped.rs` keeps them, `peer/replication/in_sync.rs` removes them
 //! - a second process with the id of a node: `peer/control/doubles.rs`
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
@@ -125,6 +126,7 @@
 //! - **client tracking**: the server remembers the keys that clients have cached, and sends invalidations.
 //! - **control thread**: the thread of a node for Raft, gossip, leases and the decisions on slots.
 //! - **database slot**: in a cluster, the one slot of a database from 1 to 15. It has a shard of its own.
+//! - **detached copy**: a copy that is in sync but gets no changes, because its node or its primary has stopped.
 //! - **detour**: a read of the gateway that asks its primary over another link, and then the replicas.
 //! - **drain**: a node migrates all its slots to others, then leaves the cluster.
 //! - **eviction**: removal of keys because `maxmemory` is reached.

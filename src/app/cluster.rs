@@ -10,6 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
+use crate::app::cluster_snapshot::LoadedSnapshot;
 use crate::app::{cluster_losses, cluster_rules, cluster_secret, cluster_users};
 use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use crate::base::rng::Rng;
@@ -30,7 +31,7 @@ use crate::peer::start::{NodeConfig, start as start_node};
 use crate::peer::tick;
 use crate::peer::transport::net::TcpNet;
 use crate::peer::transport::threads::NodeThreads;
-use crate::persistence::restart::{LoadedFile, RestoredNode};
+use crate::persistence::restart::RestoredNode;
 
 /// Default `cluster-port` minus `port`, as in Redis.
 const PEER_PORT_OFFSET: u16 = 10_000;
@@ -97,7 +98,7 @@ impl Drop for ReplicationThread {
     }
 }
 
-fn new_runtime() -> anyhow::Result<Runtime> {
+pub(super) fn new_runtime() -> anyhow::Result<Runtime> {
     Builder::new_current_thread()
         .enable_io()
         .enable_time()
@@ -116,6 +117,7 @@ pub fn start(
     restored: Option<RestoredNode>,
 ) -> anyhow::Result<NodeThread> {
     let (saved, file) = restored.map(|restored| (restored.node, restored.file)).unzip();
+    let loaded = saved.clone().zip(file).map(|(node, file)| LoadedSnapshot::new(hub, node, file));
     let mut settings = NodeConfig { saved, ..settings(config, clients)? };
     cluster_losses::load(hub);
     let (has_no_clients, clients_gone) = oneshot::channel();
@@ -147,8 +149,8 @@ pub fn start(
                     tokio::spawn(cluster_rules::save_changes(Arc::clone(&node)));
                     tokio::spawn(cluster_losses::save_changes(Arc::clone(&hub)));
                     drop(report.send(Ok(())));
-                    if let Some(file) = file {
-                        tokio::spawn(release_snapshot(Arc::clone(&node), file));
+                    if let Some(loaded) = loaded {
+                        tokio::spawn(loaded.release(Arc::clone(&node)));
                     }
                     if let Some(state) = until_stopped(&node).await {
                         drop(report_stop.send(state));
@@ -173,24 +175,6 @@ async fn until_stopped(node: &Node) -> Option<(SavedNode, SlotSet)> {
         () = node.hub().shutdown_signal.wait_requested(ShutdownMode::Immediate) => node.ownership().stop(),
     }
     node.ownership().stopped().await
-}
-
-/// Removes the loaded snapshot once the slot table lists this process: no later process can use it, and the next one
-/// needs its room. The snapshot of another node or cluster is kept.
-async fn release_snapshot(node: Arc<Node>, file: LoadedFile) {
-    if node.ownership().predecessor().is_none() {
-        return file.keep("it belongs to another node or cluster, so its keys are discarded");
-    }
-    let mut tables = node.ownership().subscribe();
-    while node.ownership().predecessor().is_some() {
-        if tables.changed().await.is_err() {
-            return;
-        }
-    }
-    // After a stop, the file may be the next snapshot.
-    if !node.hub().cluster.router.is_stopped() {
-        file.remove();
-    }
 }
 
 /// Keeps the node's weight equal to its memory limit after CONFIG SET.
@@ -231,7 +215,7 @@ pub(super) fn peer_port(config: &Config, clients: &[SocketAddr]) -> anyhow::Resu
     }
 }
 
-fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfig> {
+pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfig> {
     let client_port = client_port(config, clients);
     let port = peer_port(config, clients)?;
     check_texts(config)?;

@@ -4,6 +4,7 @@
 //! - `cluster_losses`: keeps the cluster's losses and numbers of keys in `dir`
 //! - `cluster_rules`: keeps the cluster's prefix rules in `dir`
 //! - `cluster_secret`: checks the secrets of the cluster, and reloads them
+//! - `cluster_snapshot`: reports the progress of a node's snapshot, and removes or keeps the file after the load
 //! - `cluster_users`: keeps the cluster's users in `dir`
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
 //! - `overview`: makes the overview for the page and the command line
@@ -15,6 +16,7 @@ pub mod cluster;
 mod cluster_losses;
 mod cluster_rules;
 mod cluster_secret;
+mod cluster_snapshot;
 mod cluster_users;
 pub mod metrics_endpoint;
 mod overview;
@@ -27,6 +29,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
+use crate::app::cluster_snapshot::ProgressReports;
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::version;
@@ -105,7 +108,10 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     hub.record_start();
     systemd::start(&hub).context("cannot start a thread")?;
     let node = if config.is_clustered() {
+        let saved = snapshot.as_ref().and_then(|snapshot| snapshot.node(&hub));
+        let reports = saved.and_then(|saved| ProgressReports::of_load(&hub, server.local_addrs(), saved));
         let restored = restart::load(&hub, snapshot)?;
+        drop(reports);
         // After a shutdown during the load, the node does not join, so its snapshot stays valid.
         let start = || cluster::start(&hub, &config, server.local_addrs(), restored);
         let node = (!hub.shutdown_signal.commit()).then(start).transpose()?;
@@ -120,6 +126,8 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     systemd::report_ready();
     announce_as_redis(&hub);
     let stopped = node.as_ref().and_then(cluster::NodeThread::wait_until_stopped);
+    let saved = stopped.as_ref().map(|(saved, _)| saved.clone());
+    let _reports = saved.and_then(|saved| ProgressReports::of_save(&hub, server.local_addrs(), saved));
     let wait_for_clients = || {
         let listeners = server.wait();
         systemd::report_stopping(&hub);

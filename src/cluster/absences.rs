@@ -1,12 +1,15 @@
 //! Waits for absent members: their length, and their end (R13).
 //!
 //! Every node measures the waits, so that they survive a change of leader. Time without a lease does not count: no
-//! member can return while there is no quorum. Times are milliseconds of any monotonic clock.
+//! member can return while there is no quorum. Nor does the time in which a member saves or loads its snapshot.
+//! Times are milliseconds of any monotonic clock.
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::generation::Generation;
-use super::id::NodeId;
+use super::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
 
 /// Leases after the end of an outage within which a leader finds the members that have not returned from it.
@@ -28,54 +31,117 @@ impl Grace {
     }
 }
 
+/// The progress of a member's restart. Later states compare greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SnapshotProgress {
+    Saving { keys: u64 },
+    Loading { bytes: u64 },
+}
+
+/// The wait for one member.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    /// The version of its absence.
+    version: u64,
+    /// The time from which it counts.
+    since_ms: u64,
+    /// The operator of a recovery has declared that the member will not return.
+    is_lost: bool,
+}
+
 /// The begins of the absences and the last outage, as this node has seen them.
 #[derive(Debug)]
 pub struct Absences {
     lease_ms: u64,
-    generation: Generation,
+    /// `None` without a cluster.
+    generation: Option<Generation>,
+    /// Whether this node has had no lease since the last recovery.
+    is_recovering: bool,
+    /// Last time at which that was so.
+    recovery_ms: Option<u64>,
     /// Last time with a lease, or without a cluster; `None` for a restarted process before its first lease.
     leased_ms: Option<u64>,
     /// Last time at which this node had been without a lease for longer than a lease lasts.
     outage_ms: Option<u64>,
-    /// The version of each absence, and the time from which its wait counts.
-    waiting_since: BTreeMap<NodeId, (u64, u64)>,
+    waits: BTreeMap<NodeId, Wait>,
+    /// The furthest progress that each listed process has reported.
+    progress: BTreeMap<NodeProcess, SnapshotProgress>,
 }
 
 impl Absences {
     /// The state of a process with leases of this length that has just started.
     pub fn new(lease_ms: u64) -> Self {
-        let generation = Generation::default();
-        Self { lease_ms, generation, leased_ms: None, outage_ms: None, waiting_since: BTreeMap::new() }
+        Self {
+            lease_ms,
+            generation: None,
+            is_recovering: false,
+            recovery_ms: None,
+            leased_ms: None,
+            outage_ms: None,
+            waits: BTreeMap::new(),
+            progress: BTreeMap::new(),
+        }
     }
 
     /// Records the current table, and whether this node has a lease. Call it several times during a lease.
     pub fn update(&mut self, table: &SlotTable, is_leased: bool, now_ms: u64) {
-        // The operator of a recovery has declared that the missing nodes will not return.
-        let is_recovered = std::mem::replace(&mut self.generation, table.generation) != table.generation;
-        if !table.cluster.is_bootstrapped() || is_recovered && self.leased_ms.is_some() {
+        self.is_recovering |= self.generation.is_some_and(|known| known != table.generation);
+        self.generation = table.cluster.is_bootstrapped().then_some(table.generation);
+        // The time until the first lease of a new cluster or generation is no outage, however long it is.
+        if self.generation.is_none() || self.is_recovering {
             self.leased_ms = Some(now_ms);
             self.outage_ms = None;
+            self.recovery_ms = self.is_recovering.then_some(now_ms);
+            self.waits.clear();
         }
         if self.leased_ms.is_none_or(|leased_ms| now_ms > leased_ms + self.lease_ms) {
             self.outage_ms = Some(now_ms);
-            self.waiting_since.clear();
+            self.waits.clear();
         }
         if is_leased {
             self.leased_ms = Some(now_ms);
+            self.is_recovering = false;
         }
-        let known = std::mem::take(&mut self.waiting_since);
+        let known = std::mem::take(&mut self.waits);
         for member in table.members.iter().filter(|member| member.is_awaited()) {
             let version = member.absence.map_or(0, |absence| absence.version);
-            let since = known.get(&member.id).filter(|(known, _)| *known == version);
-            self.waiting_since.insert(member.id, since.copied().unwrap_or((version, now_ms)));
+            let new = Wait { version, since_ms: now_ms, is_lost: self.follows(self.recovery_ms, now_ms) };
+            let wait = known.get(&member.id).filter(|wait| wait.version == version);
+            self.waits.insert(member.id, wait.copied().unwrap_or(new));
+        }
+        self.progress.retain(|process, _| table.member(process.id).map(Member::process) == Some(*process));
+    }
+
+    /// Whether the members that are found missing now have been missing since an outage or a recovery.
+    fn follows(&self, event_ms: Option<u64>, now_ms: u64) -> bool {
+        event_ms.is_some_and(|event_ms| now_ms < event_ms + OUTAGE_LEASES * self.lease_ms)
+    }
+
+    /// Begins the wait for a process again if its snapshot has made progress, and those for the owners of its copies. A
+    /// process that fails during each load gets no further than before, so its wait ends.
+    pub fn note_progress(
+        &mut self,
+        table: &SlotTable,
+        process: NodeProcess,
+        progress: SnapshotProgress,
+        now_ms: u64,
+    ) {
+        if self.progress.get(&process) >= Some(&progress) {
+            return;
+        }
+        self.progress.insert(process, progress);
+        let copies = table.in_sync_slots(process.id);
+        for (id, wait) in &mut self.waits {
+            if *id == process.id || table.owned_slots(*id).intersects(&copies) {
+                wait.since_ms = now_ms;
+            }
         }
     }
 
     /// The absence of a member whose lease has expired. `wall_ms` is the Unix time.
     pub fn begin(&self, member: &Member, grace: Grace, now_ms: u64, wall_ms: u64) -> NewAbsence {
         // Without a quorum, a node cannot announce its restart.
-        let follows_outage =
-            self.outage_ms.is_some_and(|outage_ms| now_ms < outage_ms + OUTAGE_LEASES * self.lease_ms);
+        let follows_outage = self.follows(self.outage_ms, now_ms);
         let state = match member.state {
             MembershipState::Active if follows_outage && member.has_dir => MembershipState::Restarting,
             state => state,
@@ -86,19 +152,22 @@ impl Absences {
     }
 
     /// The change that ends a wait whose time is over, if there is one.
-    pub fn ended_wait(&self, table: &SlotTable, now_ms: u64) -> Option<TableChange> {
-        self.waiting_since.iter().find_map(|(&id, &(version, since_ms))| {
+    pub fn ended_wait(&self, table: &SlotTable, grace: Grace, now_ms: u64) -> Option<TableChange> {
+        self.waits.iter().find_map(|(&id, wait)| {
             let absence = table.member(id)?.absence?;
-            let is_over = absence.wait_s > 0 && now_ms >= since_ms + u64::from(absence.wait_s) * 1_000;
-            is_over.then_some(TableChange::EndWait { id, absence: version, forgets: false })
+            let wait_s = if wait.is_lost { absence.wait_s.min(grace.failure_s) } else { absence.wait_s };
+            let is_over = absence.wait_s > 0 && now_ms >= wait.since_ms + u64::from(wait_s) * 1_000;
+            is_over.then_some(TableChange::EndWait { id, absence: wait.version, forgets: false })
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Absences, Generation, Grace, Member, MembershipState, SlotTable, TableChange};
-    use crate::cluster::slot_table::tests::{commit, end_of_wait, fail, member, new_cluster};
+    use super::{
+        Absences, Generation, Grace, Member, MembershipState, SlotTable, SnapshotProgress, TableChange,
+    };
+    use crate::cluster::slot_table::tests::{absent, commit, end_of_wait, fail, member, new_cluster};
 
     const LEASE_MS: u64 = 2_000;
     const ROUND_MS: u64 = 100;
@@ -131,7 +200,7 @@ mod tests {
         fn remaining_ms(&mut self) -> Option<u64> {
             (0..60_000).step_by(ROUND_MS as usize).find(|_| {
                 self.pass(ROUND_MS, true);
-                self.absences.ended_wait(&self.table, self.now_ms).is_some()
+                self.absences.ended_wait(&self.table, GRACE, self.now_ms).is_some()
             })
         }
 
@@ -146,7 +215,7 @@ mod tests {
         fail(&mut leader.table, &[1]);
         assert_eq!(leader.remaining_ms(), Some(10_000));
         let end = end_of_wait(&leader.table, 1);
-        assert_eq!(leader.absences.ended_wait(&leader.table, leader.now_ms).as_ref(), Some(&end));
+        assert_eq!(leader.absences.ended_wait(&leader.table, GRACE, leader.now_ms).as_ref(), Some(&end));
         commit(&mut leader.table, &end);
         assert_eq!(leader.remaining_ms(), None);
     }
@@ -198,10 +267,33 @@ mod tests {
 
     #[test]
     fn a_member_that_is_missing_after_a_recovery_has_failed() {
-        let mut leader = Leader::new();
-        leader.pass(60_000, false);
-        leader.table.generation = Generation(1);
-        leader.pass(LEASE_MS, true);
-        assert_eq!(leader.wait_s(&member(1)), 10);
+        for has_restarted in [false, true] {
+            let mut leader = Leader::new();
+            let stop = absent(&leader.table, &[2], MembershipState::Restarting, 30);
+            commit(&mut leader.table, &stop);
+            if has_restarted {
+                leader.absences = Absences::new(LEASE_MS);
+            }
+            leader.pass(60_000, false);
+            leader.table.generation = Generation(1);
+            leader.pass(2 * LEASE_MS, false);
+            leader.pass(LEASE_MS, true);
+            assert_eq!(leader.wait_s(&member(1)), 10);
+            assert_eq!(leader.remaining_ms(), Some(10_000 - LEASE_MS));
+        }
+    }
+
+    #[test]
+    fn only_the_time_without_new_progress_counts() {
+        for (next, remaining_ms) in [(6, 9_900), (5, 1_900), (1, 1_900)] {
+            let mut leader = Leader::new();
+            fail(&mut leader.table, &[1]);
+            for bytes in [5, next] {
+                leader.pass(8_000, true);
+                let progress = SnapshotProgress::Loading { bytes };
+                leader.absences.note_progress(&leader.table, member(1).process(), progress, leader.now_ms);
+            }
+            assert_eq!(leader.remaining_ms(), Some(remaining_ms));
+        }
     }
 }

@@ -59,11 +59,14 @@ fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> V
 /// The in-sync member that takes over a slot that no node serves; [`NO_OWNER`] if the slot waits for its owner.
 pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
     let awaited = table.members.get(usize::from(slot.owner)).filter(|owner| owner.is_awaited());
+    let range = slot.to_range(0, 0);
     let is_fit = |replica: &Member| match awaited {
         None => replica.is_present() || replica.is_awaited(),
         // If both have stopped together, they are about to return together, and no slot needs to move.
         Some(owner) if owner.is_restarting() => {
-            replica.is_active() && owner.absence.is_some_and(|absence| replica.joined_at < absence.version)
+            replica.is_active()
+                && owner.absence.is_some_and(|absence| replica.joined_at < absence.version)
+                && !table.awaits_comparison(&range, replica)
         }
         Some(_) => replica.is_present() && !replica.is_restarting(),
     };

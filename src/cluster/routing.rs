@@ -20,7 +20,7 @@ use super::id::NodeId;
 use crate::base::limits::GATEWAY_LEASE_MARGIN_MS;
 use crate::base::lock::RwLock;
 use crate::base::slot::Slot;
-use crate::cluster::slot_set::{SlotSet, WORDS};
+use crate::cluster::slot_set::{SharedSlotSet, SlotSet, WORDS};
 use crate::cluster::slot_table::{ClientAddress, Member, SlotTable};
 
 /// Replies that are cached for each table, by command, protocol version and client network.
@@ -107,7 +107,7 @@ pub struct SlotRouter {
     /// Slots whose keys have all arrived, while the table still names the source as the owner.
     importing: Box<[AtomicU64]>,
     /// Slots of which this node is an in-sync replica.
-    copied: Box<[AtomicU64]>,
+    copied: SharedSlotSet,
     /// `CLOCK_BOOTTIME`, which includes suspension; `u64::MAX` without a cluster.
     lease_until_ns: AtomicU64,
     /// Whether some slots of this node are paused.
@@ -134,7 +134,7 @@ impl SlotRouter {
             clustered,
             served: SlotSet::hash_slots().0.map(|word| AtomicU64::new(word & bits)).into(),
             importing: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
-            copied: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
+            copied: SharedSlotSet::default(),
             lease_until_ns: AtomicU64::new(bits),
             has_paused_slots: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
@@ -159,16 +159,13 @@ impl SlotRouter {
     /// Whether this node has a copy of the slot from which clients may read, if outdated values are acceptable.
     /// Call it under the lock of the slot's shard.
     pub fn has_copy(&self, slot: Slot) -> bool {
-        let number = slot.number();
-        self.copied[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0
+        self.copied.contains(slot)
     }
 
     /// Replaces the set of slots from whose copies clients may read. Before the keys of other slots are changed
     /// otherwise than by the stream of their primary, the locks of their shards must be acquired.
     pub fn set_copies(&self, slots: &SlotSet) {
-        for (word, bits) in self.copied.iter().zip(&slots.0) {
-            word.store(*bits, Ordering::Release);
-        }
+        self.copied.store(slots);
     }
 
     /// Whether the lease is valid at `boot_ns` (`CLOCK_BOOTTIME`).

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::format::{FormatLevels, UnknownLevel};
 use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::SlotTable;
+use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::{SlotRange, SlotTable};
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,13 +16,28 @@ pub struct SavedNode {
     pub incarnation: u64,
     /// The last table that the process has followed. It names the slots that the process owned.
     pub table: SlotTable,
-    /// Slots of which it was a replica with all keys.
+    /// Slots of which it was a replica with all keys, and own ones of which all in-sync members had every write.
     pub complete: Vec<(u16, u16)>,
     /// Slots with other copies. They only shorten the next copy.
     pub outdated: Vec<(u16, u16)>,
 }
 
 impl SavedNode {
+    /// The slots whose keys may be left only in this snapshot, by the `table` that lists the next process.
+    pub fn lost_slots(&self, table: &SlotTable) -> SlotSet {
+        let emptied = table.slots_where(|range| range.epoch > self.table.version && range.continues == 0);
+        let mut lost = SlotSet::from_ranges(&self.complete).intersection(&emptied);
+        let is_own = |range: &SlotRange| table.index_of(self.id) == Some(usize::from(range.owner));
+        for saved in self.table.owned_ranges(self.id) {
+            // The table knows only the last change of the owner, so a slot that has moved twice may have started empty.
+            let continued = table.slots_where(|range| {
+                range.continues == saved.epoch || range.epoch == saved.epoch && is_own(range)
+            });
+            lost = lost.union(&SlotSet::from_ranges(&[(saved.start, saved.end)]).without(&continued));
+        }
+        lost.without(&table.in_sync_slots(self.id))
+    }
+
     /// The format level, a colon and hexadecimal digits, because tools print the auxiliary fields of a file.
     pub fn encode(&self) -> String {
         let bytes = postcard::to_allocvec(self).unwrap_or_default();
@@ -51,7 +67,7 @@ impl SavedNode {
 #[cfg(test)]
 mod tests {
     use super::{FormatLevels, SavedNode, UnknownLevel};
-    use crate::cluster::slot_table::tests::{member, replicated};
+    use crate::cluster::slot_table::tests::{lose, member, replicated};
 
     fn saved() -> SavedNode {
         let table = replicated(2, 1);
@@ -74,6 +90,18 @@ mod tests {
         }
         let known = FormatLevels::of_release(level + 2);
         assert_eq!(decode(known), Err(UnknownLevel { level, known }));
+    }
+
+    #[test]
+    fn only_slots_that_no_copy_continues_are_lost() {
+        for replicas in [0, 1] {
+            let mut table = replicated(3, replicas);
+            let node = SavedNode { id: member(1).id, table: table.clone(), ..SavedNode::default() };
+            assert!(node.lost_slots(&table).is_empty());
+            lose(&mut table, 1);
+            let expected = if replicas == 0 { node.table.owned_slots(node.id).len() } else { 0 };
+            assert_eq!(node.lost_slots(&table).len(), expected);
+        }
     }
 
     #[test]

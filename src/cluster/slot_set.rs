@@ -1,6 +1,7 @@
 //! Sets of slots, as bitmaps of 2 KiB. Messages and the slot table have them as ranges.
 
 use std::iter::from_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 
@@ -13,6 +14,37 @@ pub struct SlotSet(pub(super) [u64; WORDS]);
 impl Default for SlotSet {
     fn default() -> Self {
         Self([0; WORDS])
+    }
+}
+
+/// A set that one task replaces, and that commands read without a lock. A replacement is atomic for each slot.
+#[derive(Debug)]
+pub struct SharedSlotSet(Box<[AtomicU64]>);
+
+impl Default for SharedSlotSet {
+    fn default() -> Self {
+        Self((0..WORDS).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+impl SharedSlotSet {
+    /// Replaces the slots.
+    pub fn store(&self, slots: &SlotSet) {
+        for (word, bits) in self.0.iter().zip(&slots.0) {
+            word.store(*bits, Ordering::Release);
+        }
+    }
+
+    /// The present slots.
+    pub fn load(&self) -> SlotSet {
+        SlotSet(std::array::from_fn(|at| self.0[at].load(Ordering::Acquire)))
+    }
+
+    /// Whether the set has a slot.
+    #[inline]
+    pub fn contains(&self, slot: Slot) -> bool {
+        let number = slot.number();
+        self.0[usize::from(number) / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0
     }
 }
 

@@ -324,7 +324,7 @@ parameters! {
         /// in that time, and then they start empty. So a shorter pause of the node costs no key.
         cluster_failure_grace: u64 = Param::integer("cluster-failure-grace", 0, 3600, "10").mutable();
         /// The same for a node that restarts with a snapshot. Its copies of other slots are not replaced in that time
-        /// either. With 0 a node drains at each shutdown.
+        /// either. The time begins again whenever its save or load makes progress. With 0 a node drains at each shutdown.
         cluster_restart_grace: u64 = Param::integer("cluster-restart-grace", 0, 3600, "30").mutable();
         /// Time, in seconds, after which a node that stops for a restart drains instead, unless all other nodes are
         /// stopping, too. It is for supervisors that remove a node in the same way as they restart it. 0 for never.
@@ -351,6 +351,8 @@ parameters! {
             .alias(&["min-slaves-max-lag"]).mutable();
         /// For tests of upgrades: the server acts as a release with this format level. 0 for that of this release.
         debug_format_level: u16 = Param::integer("debug-format-level", 0, 1000, "0");
+        /// For tests of restarts: microseconds by which each key delays the load of a snapshot.
+        debug_load_delay: u64 = Param::integer("debug-load-delay", 0, 1_000_000, "0");
         /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
         cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();
         /// TCP port for clients without cluster support: any node serves every key there. 0 for none.

@@ -4,6 +4,9 @@
 //! a slot that count are those in sync, and new ones before this node proposes them as in sync (R7 in
 //! `cluster/README.md`).
 //!
+//! A *detached* copy is in sync, but gets no changes, as that of a stopped member. The first write to its slot *misses*
+//! it, and replies in that slot then wait until the slot table no longer lists it (R6).
+//!
 //! While no node replicates slots of this one, this costs one relaxed load for each command.
 
 use std::cmp::Reverse;
@@ -18,9 +21,10 @@ use tokio::sync::Notify;
 use crate::base::lock::{Mutex, MutexGuard, RwLock};
 use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_set::{SharedSlotSet, SlotSet};
 use crate::hub::clients::{Client, signal};
 use crate::store::key::ShardMap;
+use crate::store::keyspace::Keyspace;
 
 /// Shorter lists of writes may have several for one slot, because sorting costs more than it saves.
 pub const DEDUPLICATED_WRITES_MIN: usize = 512;
@@ -47,6 +51,9 @@ pub struct Replication {
     shard_map: ShardMap,
     shards: Box<[Mutex<ShardProgress>]>,
     flush_requests: Notify,
+    /// Slots with a detached copy.
+    detached: SharedSlotSet,
+    has_missed: Notify,
 }
 
 /// The replicas that have no memory for this node's writes.
@@ -80,6 +87,8 @@ struct ShardProgress {
     sets: Vec<ReplicaSet>,
     /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.
     departed: HashMap<Slot, u8, RandomState>,
+    /// Slots in which a write has missed a detached copy.
+    missed: HashSet<Slot, RandomState>,
     /// Clients that wait for a write, by id.
     waiting: HashMap<u64, (WritePosition, Arc<Client>), RandomState>,
 }
@@ -93,6 +102,7 @@ impl Replication {
             shard_map: shard_map.of_shard(shard),
             sets: Vec::new(),
             departed: HashMap::default(),
+            missed: HashSet::default(),
             waiting: HashMap::default(),
         };
         Self {
@@ -104,6 +114,8 @@ impl Replication {
             shard_map: shard_map.clone(),
             shards: (0..shard_map.shards()).map(|shard| Mutex::new(progress(shard))).collect(),
             flush_requests: Notify::new(),
+            detached: SharedSlotSet::default(),
+            has_missed: Notify::new(),
         }
     }
 
@@ -114,8 +126,9 @@ impl Replication {
     }
 
     /// Sets whether the slots of this node have replicas, or should have some. Set it before the first replica counts.
+    /// It stays set while a copy is detached.
     pub fn set_active(&self, is_active: bool) {
-        self.is_active.store(is_active, Ordering::Relaxed);
+        self.is_active.store(is_active || !self.detached.load().is_empty(), Ordering::Relaxed);
     }
 
     /// Whether a replica that counts is so far behind that plain writes wait for their replicas, too.
@@ -196,6 +209,79 @@ impl Replication {
         if has_fewer {
             progress.wake_ready();
         }
+    }
+
+    /// Sets the slots with a detached copy, and releases the replies that wait in others.
+    pub fn set_detached(&self, slots: &SlotSet) {
+        if self.detached.load() == *slots {
+            return;
+        }
+        self.detached.store(slots);
+        self.set_active(self.is_active());
+        for shard in &self.shards {
+            let mut progress = shard.lock();
+            progress.missed.retain(|slot| slots.contains(*slot));
+            progress.wake_ready();
+        }
+    }
+
+    /// Records a write command on a slot. Returns whether it has missed a detached copy. Expiry and eviction miss none,
+    /// but a command that changes nothing does: it may delete a key that only the copy still has.
+    #[inline]
+    pub fn note_write(&self, slot: Slot) -> bool {
+        self.detached.contains(slot) && self.note_missed(slot)
+    }
+
+    #[cold]
+    fn note_missed(&self, slot: Slot) -> bool {
+        let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
+        // The copy may have left since the first check, and then no call would release the slot.
+        let is_detached = self.detached.contains(slot);
+        if is_detached && progress.missed.insert(slot) {
+            self.has_missed.notify_one();
+        }
+        is_detached
+    }
+
+    /// As [`Self::note_write`], for all slots that `is_written` accepts.
+    pub fn note_writes(&self, is_written: impl Fn(Slot) -> bool) {
+        for slot in self.detached.load().iter().filter(|slot| is_written(*slot)) {
+            self.note_missed(slot);
+        }
+    }
+
+    /// The position for which a write to all slots of a shard waits. `block` is that of the shard's log, if it has one.
+    pub fn position_of_shard(&self, shard: usize, block: Option<u64>) -> Option<WritePosition> {
+        let block = block.or_else(|| (!self.shards[shard].lock().missed.is_empty()).then_some(0))?;
+        Some(WritePosition { slot: None, shard: shard as u8, block })
+    }
+
+    /// The slots in which a write has missed a detached copy.
+    pub fn missed(&self) -> SlotSet {
+        let mut missed = SlotSet::default();
+        for shard in &self.shards {
+            for slot in &shard.lock().missed {
+                missed.insert(*slot);
+            }
+        }
+        missed
+    }
+
+    /// Waits until a slot is added to [`Self::missed`]. For one task.
+    pub async fn wait_for_missed(&self) {
+        self.has_missed.notified().await;
+    }
+
+    /// Those of the slots with a change that a replica that counts, or a detached copy, may lack.
+    pub fn unreplicated(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
+        let is_unreplicated = |slot: &Slot| {
+            let shard = self.shard_map.shard_of(*slot);
+            let block = keyspace.lock(shard).last_logged_change(self.shard_map.slot_in_shard(*slot));
+            let at = block.map(|block| WritePosition { slot: Some(*slot), shard: shard as u8, block });
+            let progress = self.shards[shard].lock();
+            at.map_or(progress.missed.contains(slot), |at| !progress.is_applied(at))
+        };
+        slots.iter().filter(is_unreplicated).collect()
     }
 
     /// Records that a slot has a new epoch, at this node or another. Call it before its replicas change.
@@ -353,8 +439,8 @@ impl ShardProgress {
     fn is_applied(&self, at: WritePosition) -> bool {
         let have_write = |set: &ReplicaSet| set.applied >= Some(at.block);
         match at.slot {
-            Some(slot) => self.replicas(slot).is_none_or(have_write),
-            None => self.used_sets().all(have_write),
+            Some(slot) => self.replicas(slot).is_none_or(have_write) && !self.missed.contains(&slot),
+            None => self.used_sets().all(have_write) && self.missed.is_empty(),
         }
     }
 

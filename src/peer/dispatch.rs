@@ -103,6 +103,11 @@ impl RequestHandler for RpcServer {
                     self.node.tables().install(Arc::new(table));
                 }
             }
+            RpcRequest::GetReport => {
+                if let Some((progress, _)) = message::decode(payload) {
+                    self.node.note_progress(from.process(), progress);
+                }
+            }
             RpcRequest::Bootstrap(message) => {
                 // Dropped when the queue is full: the bootstrap protocol repeats its messages.
                 let _ = self.bootstrap_messages.try_send((sender_identity(from), message));

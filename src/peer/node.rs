@@ -4,13 +4,16 @@
 //! `Node` makes no decisions: [`Consensus`] commits slot tables, [`LeaseGrantor`] grants leases, and
 //! [`SlotOwnership`] serves slots.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use crate::base::clock::Clock;
+use crate::base::lock::Mutex;
 use crate::base::rng::Rng;
+use crate::cluster::absences::SnapshotProgress;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::Member;
 use crate::hub::Hub;
@@ -55,6 +58,8 @@ pub struct Node {
     tables: TableClient,
     streams: ReplicaStreams,
     receiver: Arc<ReplicaReceiver>,
+    /// The reports of members that the control loop has not read.
+    progress: Mutex<BTreeMap<NodeProcess, SnapshotProgress>>,
 }
 
 impl Node {
@@ -85,7 +90,20 @@ impl Node {
             tables,
             streams,
             receiver: Arc::new(receiver),
+            progress: Mutex::default(),
         })
+    }
+
+    /// Records the report of a process that saves or loads its snapshot, if the slot table lists it.
+    pub fn note_progress(&self, process: NodeProcess, progress: SnapshotProgress) {
+        if self.ownership.table().member(process.id).map(Member::process) == Some(process) {
+            self.progress.lock().insert(process, progress);
+        }
+    }
+
+    /// The latest reports of [progress](Self::note_progress) since the last call.
+    pub fn take_progress(&self) -> BTreeMap<NodeProcess, SnapshotProgress> {
+        std::mem::take(&mut *self.progress.lock())
     }
 
     /// The id of this node.

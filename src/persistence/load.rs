@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use crate::base::crc64::continue_crc64;
 use crate::base::format::UnknownLevel;
@@ -137,6 +138,18 @@ pub fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     load_functions(hub, loader.loaded.into_inner())
 }
 
+/// The state of the cluster node that wrote a file at its shutdown. It reads only the first section.
+pub fn saved_node(hub: &Hub, file: &File, bytes: u64) -> Option<SavedNode> {
+    let Parts::Own(mut sections) = open(file, bytes, ITEM_MAX_BYTES_MIN).ok()? else { return None };
+    let (_, batch) = sections.next_section().ok()??.verify()?;
+    batch.items().find_map(|item| match item {
+        Ok((_, Item::Aux(name, value))) if *name == *NODE_FIELD.as_bytes() => {
+            SavedNode::decode(&value, hub.config.load().format_levels()).ok()?
+        }
+        _ => None,
+    })
+}
+
 fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
     let read = |from: u64, length: usize| {
         let mut part = Vec::new();
@@ -192,6 +205,8 @@ impl Loader<'_> {
             Part::Batch(batch) => (None, Some(batch)),
         };
         let counts = batch.map(|batch| self.load_batch(&batch)).unwrap_or_default();
+        let delay_us = self.hub.config.load().debug_load_delay;
+        thread::sleep(Duration::from_micros(delay_us * counts.keys));
         self.record(number, trailer, counts);
         true
     }

@@ -32,6 +32,13 @@ pub struct Snapshot {
     path: Option<PathBuf>,
 }
 
+impl Snapshot {
+    /// The state of the cluster node that has saved it, before the load.
+    pub fn node(&self, hub: &Hub) -> Option<SavedNode> {
+        load::saved_node(hub, &self.file, self.bytes)
+    }
+}
+
 /// The state that an earlier process of this node has saved with the keys that are loaded now.
 pub struct RestoredNode {
     pub node: SavedNode,

@@ -19,6 +19,7 @@ mod full_disks;
 mod history;
 mod identity;
 mod import_faults;
+mod late_nodes;
 mod payloads;
 mod prefix_rules;
 mod snapshots;

@@ -3,9 +3,9 @@
 //! The primary acknowledges a write when all of them have it. So each of them can take the slot over with its
 //! keys: at once if the primary dies or restarts, and after a pause if the primary hands the slot over.
 //!
-//! The primary proposes which replicas join (R7) and leave (R6) the in-sync members, and an absent member leaves
-//! them if the owner is present. A proposal names the table version on which it is based. The table ignores it for slots with a
-//! later decision. Otherwise, a delayed proposal could add a replica that has missed writes since.
+//! The primary proposes which replicas join (R7) and leave (R6) the in-sync members, and a failed member leaves
+//! them if the owner is present. A stopped one stays until a write misses it. A proposal names the table version on which
+//! it is based. The table ignores it for slots with a later decision. Otherwise, a delayed proposal could add a replica that has missed writes since.
 //!
 //! After a failover the new owner starts without in-sync members, because the other replicas may have writes that
 //! it lacks. After a hand-over all copies are equal, so the former owner and the other replicas stay in sync.
@@ -42,13 +42,21 @@ impl ReplicaChange {
 }
 
 impl SlotTable {
-    /// Members that have all acknowledged writes of a slot, without its owner.
+    /// The in-sync members that receive the changes of a slot: they are present, and their copies have been compared since
+    /// the last restart.
     pub fn in_sync(&self, slot: u16) -> impl Iterator<Item = &Member> {
-        let in_sync = self.range_containing(slot).map_or(NO_REPLICAS, |range| range.in_sync);
-        in_sync.into_iter().filter_map(|index| self.members.get(usize::from(index)))
+        self.range_containing(slot).into_iter().flat_map(move |range| {
+            self.in_sync_members(range)
+                .filter(move |member| member.is_present() && !self.awaits_comparison(range, member))
+        })
     }
 
-    /// Slots of which a member is an in-sync replica.
+    /// All members that have the acknowledged writes of a range, also in a snapshot, without its owner.
+    pub fn in_sync_members<'a>(&'a self, range: &SlotRange) -> impl Iterator<Item = &'a Member> + use<'a> {
+        range.in_sync.into_iter().filter_map(|index| self.members.get(usize::from(index)))
+    }
+
+    /// Slots of which a member has all acknowledged writes, and which it does not own.
     pub fn in_sync_slots(&self, id: NodeId) -> SlotSet {
         let index = self.index_of(id);
         self.slots_where(|range| index.is_some_and(|index| range.in_sync.contains(&(index as u16))))
@@ -73,8 +81,7 @@ impl SlotTable {
                 return false;
             };
             let others = can_follow - usize::from(owner.weight > 0);
-            let in_sync = range.in_sync.iter().filter(|index| **index != NO_OWNER).count();
-            in_sync < others.min(usize::from(self.replicas))
+            self.in_sync(range.start).count() < others.min(usize::from(self.replicas))
         };
         self.slots_where(is_lacking)
     }
@@ -102,10 +109,13 @@ impl SlotTable {
         let decided_at = self.version + 1;
         let mut result = Err(ChangeError::NoChange);
         for replica in changes {
-            let Ok(index) = self.current_index(replica.process()) else { continue };
+            let is_listed = |at: &usize| self.members[*at].process() == replica.process();
+            let Some(index) = self.index_of(replica.replica).filter(is_listed) else { continue };
+            let is_present = self.members[index].is_present();
             let change = |range: &mut SlotRange| {
                 let is_outdated = range.decided_at > known && range.decided_at != decided_at;
-                if usize::from(range.owner) != owner || is_outdated || index == owner {
+                let is_possible = is_present || !replica.joins && range.in_sync.contains(&(index as u16));
+                if usize::from(range.owner) != owner || is_outdated || index == owner || !is_possible {
                     return false;
                 }
                 let mut slot = SlotEntry { decided_at, ..SlotEntry::from(&*range) };
@@ -428,7 +438,8 @@ mod tests {
 
     /// Owner and in-sync members of a slot.
     fn copies(table: &SlotTable, slot: u16) -> (Option<NodeProcess>, BTreeSet<NodeProcess>) {
-        (table.owner(slot).map(Member::process), table.in_sync(slot).map(Member::process).collect())
+        let in_sync = table.in_sync_members(&range(table, slot));
+        (table.owner(slot).map(Member::process), in_sync.map(Member::process).collect())
     }
 
     /// Checks one slot after a change. `known` is the version that a proposal names.
@@ -448,7 +459,7 @@ mod tests {
         let stays = |process: &NodeProcess| known.is_some() && Some(*process) != owner;
         let expected = old_in_sync.iter().copied().chain(old_owner).filter(stays).collect();
         assert_eq!(in_sync, expected, "slot {slot}: only a hand-over keeps the other copies");
-        if before.in_sync(slot).any(|replica| replica.is_present() || replica.is_awaited())
+        if before.in_sync_members(&old).any(|replica| replica.is_present() || replica.is_awaited())
             || new.continues != 0
         {
             assert!(owner.is_some_and(|owner| old_in_sync.contains(&owner)), "slot {slot}");

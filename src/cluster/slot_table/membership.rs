@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::in_sync::NO_REPLICAS;
+use super::stopped::StoppedCopies;
 use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
 use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
@@ -57,13 +58,19 @@ impl SlotTable {
         Member { joined_at: self.version + 1, absence: None, ..member.clone() }
     }
 
-    /// Executes [`Join`](super::TableChange::Join) and [`Resume`](super::TableChange::Resume).
-    pub(super) fn join(&mut self, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
+    /// Executes [`Join`](super::TableChange::Join), [`Resume`](super::TableChange::Resume) and
+    /// [`Return`](super::TableChange::Return).
+    pub(super) fn join(
+        &mut self,
+        member: &Member,
+        predecessor: Option<u64>,
+        copies: StoppedCopies,
+    ) -> Result<(), ChangeError> {
         if !member.levels.contains(self.level) {
             return Err(ChangeError::FormatLevel(self.level));
         }
         match self.members.binary_search_by_key(&member.id, |member| member.id) {
-            Ok(at) => self.rejoin(at, member, predecessor)?,
+            Ok(at) => self.rejoin(at, member, predecessor, copies)?,
             Err(_) if self.members.len() >= CLUSTER_NODES_MAX => return Err(ChangeError::TooManyNodes),
             Err(at) => {
                 self.renumber_members(|index| index + u16::from(usize::from(index) >= at));
@@ -83,7 +90,13 @@ impl SlotTable {
         Ok(())
     }
 
-    fn rejoin(&mut self, at: usize, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
+    fn rejoin(
+        &mut self,
+        at: usize,
+        member: &Member,
+        predecessor: Option<u64>,
+        copies: StoppedCopies,
+    ) -> Result<(), ChangeError> {
         let known = &self.members[at];
         if member.incarnation < known.incarnation {
             return Err(ChangeError::Stale);
@@ -105,8 +118,16 @@ impl SlotTable {
             return Ok(());
         }
         // Its streams have ended, so its copies and those of its slots must be compared again.
-        self.leave_present_primaries(at);
         let version = self.version + 1;
+        if copies == StoppedCopies::Stay {
+            self.edit_all(|slot| {
+                if usize::from(slot.owner) == at || slot.in_sync.contains(&(at as u16)) {
+                    slot.decided_at = version;
+                }
+            });
+            return Ok(());
+        }
+        self.end_streams_to(at, copies);
         self.edit_all(|slot| {
             if usize::from(slot.owner) == at {
                 slot.in_sync = NO_REPLICAS;
@@ -141,8 +162,12 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Executes [`SetAbsent`](super::TableChange::SetAbsent).
-    pub(super) fn set_absent(&mut self, absences: &[NewAbsence]) -> Result<(), ChangeError> {
+    /// Executes [`SetAbsent`](super::TableChange::SetAbsent) and [`SetStopped`](super::TableChange::SetStopped).
+    pub(super) fn set_absent(
+        &mut self,
+        absences: &[NewAbsence],
+        copies: StoppedCopies,
+    ) -> Result<(), ChangeError> {
         let mut changed = Vec::new();
         for &NewAbsence { id, joined_at, state, since_ms, wait_s } in absences {
             let is_meant =
@@ -165,7 +190,8 @@ impl SlotTable {
             return Err(ChangeError::Stale);
         }
         for at in changed {
-            self.leave_present_primaries(at);
+            let has_snapshot = self.members[at].is_restarting();
+            self.end_streams_to(at, if has_snapshot { copies } else { StoppedCopies::Leave });
         }
         self.note_changed_members();
         Ok(())
@@ -184,14 +210,17 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Removes a member from the in-sync members of the slots that are served, because it misses their next writes. A
-    /// slot with an absent owner gets no writes, so the copy stays valid.
-    fn leave_present_primaries(&mut self, at: usize) {
+    /// Records that a member misses the next writes of the slots that are served. If it stays in sync, this is a decision
+    /// all the same, which voids a hand-over to it. A slot with an absent owner gets no writes, so the copy stays valid.
+    fn end_streams_to(&mut self, at: usize, copies: StoppedCopies) {
         let version = self.version + 1;
         let is_present: Vec<bool> = self.members.iter().map(Member::is_present).collect();
         self.edit_all(|slot| {
-            if is_present.get(usize::from(slot.owner)) == Some(&true) {
-                slot.remove_replica(at, version);
+            if is_present.get(usize::from(slot.owner)) == Some(&true) && slot.in_sync.contains(&(at as u16)) {
+                match copies {
+                    StoppedCopies::Leave => slot.remove_replica(at, version),
+                    StoppedCopies::Stay => slot.decided_at = version,
+                }
             }
         });
     }

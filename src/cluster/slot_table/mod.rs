@@ -22,6 +22,7 @@ mod membership;
 mod placed;
 pub mod replica_plan;
 pub mod settings;
+mod stopped;
 pub mod validate;
 pub mod witnesses;
 
@@ -38,6 +39,7 @@ use crate::cluster::placement::{Candidate, NO_OWNER};
 use crate::cluster::slot_set::SlotSet;
 use in_sync::ReplicaChange;
 use settings::{AgreedSettings, SettingChanges};
+use stopped::StoppedCopies;
 
 pub use databases::NewDatabase;
 pub(super) use entries::SlotEntry;
@@ -157,6 +159,10 @@ pub enum TableChange {
     PlaceDatabase(NewDatabase),
     /// Sets the target of a database that has been used, by the number of its slot.
     MoveDatabase { slot: u16, to: NodeId },
+    /// As `SetAbsent`, but members that restart stay in sync. See [`SlotTable::keeping_stopped_copies`].
+    SetStopped(Vec<NewAbsence>),
+    /// As `Resume`, but the member stays in sync, and so do the replicas of its slots.
+    Return { member: Member, predecessor: u64 },
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -242,13 +248,19 @@ impl SlotTable {
             TableChange::Bootstrap { cluster, members, replicas } => {
                 self.bootstrap(*cluster, members, *replicas)?
             }
-            TableChange::Join(member) => self.join(member, None)?,
-            TableChange::Resume { member, predecessor } => self.join(member, Some(*predecessor))?,
+            TableChange::Join(member) => self.join(member, None, StoppedCopies::Leave)?,
+            TableChange::Resume { member, predecessor } => {
+                self.join(member, Some(*predecessor), StoppedCopies::Leave)?
+            }
+            TableChange::Return { member, predecessor } => {
+                self.join(member, Some(*predecessor), StoppedCopies::Stay)?
+            }
             TableChange::Leave { id, incarnation } => self.leave(process(id, incarnation))?,
             TableChange::SetMemberState { id, incarnation, state } => {
                 self.set_member_state(process(id, incarnation), *state)?
             }
-            TableChange::SetAbsent(absences) => self.set_absent(absences)?,
+            TableChange::SetAbsent(absences) => self.set_absent(absences, StoppedCopies::Leave)?,
+            TableChange::SetStopped(absences) => self.set_absent(absences, StoppedCopies::Stay)?,
             TableChange::EndWait { id, absence, forgets } => self.end_wait(*id, *absence, *forgets)?,
             TableChange::Place(placement) => self.place(placement)?,
             TableChange::SetReplicas(replicas) => self.set_replicas(*replicas)?,

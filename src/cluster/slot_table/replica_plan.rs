@@ -3,6 +3,7 @@
 //! Every node computes the plan from the slot table, and follows it for its own slots. A slot reaches a new owner in
 //! three steps: its target becomes a replica, the primary hands the slot over, and a surplus replica leaves. So the slot
 //! never has too few copies. The plan counts on members that restart, so their copies are not replaced.
+//! The copy of a stopped member stands in for no replica. It stays in sync until another member needs its place.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ impl SlotTable {
     pub fn replica_plan(&self, out_of_memory: &[NodeId]) -> ReplicaPlan<'_> {
         let mut present = vec![NO_REPLICAS; self.all_slots_count()];
         for range in &self.ranges {
-            present[range.numbers()].fill(range.in_sync);
+            present[range.numbers()].fill(self.without_stopped_copies(range).in_sync);
         }
         let owners = self.owners();
         let targets = self.target_owners();
@@ -66,6 +67,14 @@ impl SlotTable {
         ReplicaPlan { table: self, wanted }
     }
 
+    /// A range without its absent in-sync members, if it is served.
+    fn without_stopped_copies(&self, range: &SlotRange) -> SlotRange {
+        let stays = |index: u16| self.is_served(index) || !self.is_served(range.owner);
+        let mut in_sync = range.in_sync.map(|index| if stays(index) { index } else { NO_OWNER });
+        in_sync.sort_unstable();
+        SlotRange { in_sync, ..*range }
+    }
+
     pub(super) fn replica_candidates(&self) -> Vec<Candidate> {
         self.candidates(|member| member.is_active() || member.is_restarting())
     }
@@ -95,11 +104,17 @@ impl ReplicaPlan<'_> {
     /// wanted ones have joined.
     pub fn changes(&self, primary: NodeId) -> Vec<ReplicaChange> {
         let mut changes: BTreeMap<(u16, bool), SlotSet> = BTreeMap::new();
-        for range in self.table.owned_ranges(primary) {
+        for listed in self.table.owned_ranges(primary) {
+            let range = &self.table.without_stopped_copies(listed);
+            let stopped = difference(listed.in_sync, range.in_sync).next();
+            let displaced = stopped.filter(|_| !listed.in_sync.contains(&NO_OWNER));
             let mut start = range.start;
             for same in self.wanted[range.numbers()].chunk_by(|left, right| left == right) {
                 let end = start + same.len() as u16 - 1;
-                for step in next_steps(&range.in_sync, &self.wanted_now(range, same[0])) {
+                for (index, joins) in next_steps(&range.in_sync, &self.wanted_now(range, same[0])) {
+                    let needs_place = joins && self.table.members[usize::from(index)].accepts_slots();
+                    let step =
+                        displaced.filter(|_| needs_place).map_or((index, joins), |index| (index, false));
                     changes.entry(step).or_default().insert_range(start, end);
                 }
                 start = end + 1;

@@ -149,12 +149,14 @@ fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), 
     let RunningPurge { purge, table_version, began_ms, .. } = running;
     cx.data.dirty += purge.removed();
     // Another client may have removed a matching key, and a failover must not bring that back either.
+    let purged = purge.purged_slots();
+    cx.hub.replication.note_writes(|slot| purged.contains(slot));
     acks::note_all_writes(cx.hub, &mut cx.session.replicated_writes);
     if cx.hub.clients.blocked.any() {
         cx.data.for_each_shard(|_, shard| shard.take_ready_keys(&mut cx.worker.ready_keys));
     }
     if let Some(table_version) = table_version {
-        Cover { slots: purge.purged_slots(), table_version }.finish(cx);
+        Cover { slots: purged, table_version }.finish(cx);
     } else if purge.has_skipped_slots() || cx.slot.is_some_and(|slot| !cx.hub.cluster.router.serves(slot)) {
         // The gateway repeats the purge, and no later request may overtake it.
         route::record_refusal(cx.session, cx.slot);

@@ -168,7 +168,7 @@ fn owned_ranges(table: &SlotTable, has_replicas: bool) -> Vec<(u16, u16, Vec<&Me
         let Some(owner) = table.members.get(run.owner as usize) else { continue };
         let mut nodes = vec![owner];
         if has_replicas {
-            nodes.extend(run.in_sync.iter().filter_map(|index| table.members.get(usize::from(*index))));
+            nodes.extend(table.in_sync(run.start));
         }
         match ranges.last_mut() {
             Some((_, end, before)) if *end + 1 == run.start && *before == nodes => *end = run.end,
@@ -269,8 +269,9 @@ pub fn fewest_replicas(view: &RoutingView) -> Vec<&Member> {
 
 /// Returns the members that are replicas in sync of some slots of a node, in the table's order.
 fn replicas_of(table: &SlotTable, primary: NodeId) -> Vec<&Member> {
-    let in_sync: BTreeSet<u16> = table.owned_ranges(primary).flat_map(|run| run.in_sync).collect();
-    in_sync.into_iter().filter_map(|index| table.members.get(usize::from(index))).collect()
+    let in_sync = table.owned_ranges(primary).flat_map(|run| table.in_sync(run.start));
+    let ids: BTreeSet<NodeId> = in_sync.map(|member| member.id).collect();
+    ids.into_iter().filter_map(|id| table.member(id)).collect()
 }
 
 /// Formats a line of CLUSTER REPLICAS for each replica in sync of some slots of a node.

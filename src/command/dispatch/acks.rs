@@ -29,6 +29,7 @@ use crate::hub::Hub;
 use crate::hub::replication::WritePosition;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
+use crate::store::shard_set::ShardSet;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
 #[inline]
@@ -48,11 +49,11 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     // The commands of a transaction or script note their own writes.
     let runs_commands = spec.script.is_some() || spec.multi == MultiRule::Exec;
     let reads = mode == WriteAcks::All && spec.has(READONLY) && spec.has_keys();
-    if !runs_commands && (spec.has(WRITE) || reads) {
-        note_slots(cx, command, args);
-    }
+    let misses_copy = !runs_commands && (spec.has(WRITE) || reads) && note_slots(cx, command, args);
     let waits = match mode {
-        WriteAcks::Auto => cx.session.db != 0 || spec.acks.waits(args) || cx.hub.replication.is_lagging(),
+        WriteAcks::Auto => {
+            misses_copy || cx.session.db != 0 || spec.acks.waits(args) || cx.hub.replication.is_lagging()
+        }
         WriteAcks::All => true,
         WriteAcks::None => false,
     };
@@ -61,13 +62,17 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     }
 }
 
-/// Notes the last changes in the slots of a command. Without keys, as FLUSHALL, it has changed all of them.
-fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+/// Notes the last changes in the slots of a command. Without keys, as FLUSHALL, it has changed all of them. Returns
+/// whether a write to its keys has missed a detached copy.
+fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> bool {
     if !command.spec.has_keys() {
-        return note_all_slots(cx);
+        note_all_slots(cx);
+        return false;
     }
+    let writes = command.spec.has(WRITE);
     if let Some(slot) = cx.slot {
-        return note_slot(cx, slot);
+        note_slot(cx, slot);
+        return writes && cx.hub.replication.note_write(slot);
     }
     // A script has not declared the key.
     let mut slots = SmallVec::<[Slot; 4]>::new();
@@ -75,9 +80,12 @@ fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     let _ = keys::for_each_key(command.spec, args, |at, _| {
         slots.extend(args.get(at).map(|key| cx.data.key(key).slot));
     });
+    let mut misses_copy = false;
     for slot in slots {
         note_slot(cx, slot);
+        misses_copy |= writes && cx.hub.replication.note_write(slot);
     }
+    misses_copy
 }
 
 fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
@@ -103,8 +111,8 @@ pub fn note_all_writes(hub: &Hub, writes: &mut Option<Box<ReplicatedWrites>>) {
         return;
     }
     for shard in 0..hub.keyspace.shards() {
-        let Some(block) = hub.keyspace.lock(shard).log_position() else { continue };
-        let at = WritePosition { slot: None, shard: shard as u8, block };
+        let block = hub.keyspace.lock(shard).log_position();
+        let Some(at) = hub.replication.position_of_shard(shard, block) else { continue };
         writes.get_or_insert_default().add(&hub.replication, at);
     }
 }
@@ -112,9 +120,12 @@ pub fn note_all_writes(hub: &Hub, writes: &mut Option<Box<ReplicatedWrites>>) {
 fn note_all_slots(cx: &mut Cx<'_>) {
     let writes = &mut cx.session.replicated_writes;
     let replication = &cx.hub.replication;
+    let mut locked = ShardSet::EMPTY;
+    cx.data.for_each_locked(|number, _| locked.insert(number));
+    let shard_map = cx.hub.keyspace.shard_map();
+    replication.note_writes(|slot| locked.contains(shard_map.shard_of(slot)));
     cx.data.for_each_locked(|number, shard| {
-        if let Some(block) = shard.log_position() {
-            let at = WritePosition { slot: None, shard: number as u8, block };
+        if let Some(at) = replication.position_of_shard(number, shard.log_position()) {
             writes.get_or_insert_default().add(replication, at);
         }
     });
@@ -179,8 +190,7 @@ pub fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand<'_>) -
     let keeps_keys =
         config.maxmemory_policy == EvictionPolicy::NoEviction || config.maxmemory_policy.is_volatile();
     let view: &RoutingView = worker.routing.current(&hub.cluster.router);
-    let replicas =
-        |slot: u16| view.table.in_sync(slot).filter(|member| member.is_present()).map(|member| member.id);
+    let replicas = |slot: u16| view.table.in_sync(slot).map(|member| member.id);
     if !spec.has_keys() {
         let is_written = |range: &&SlotRange| {
             !spec.whole_database || Slot::new(range.start).is_some_and(|slot| slot.database() == db)

@@ -35,6 +35,9 @@ pub async fn run(node: Arc<Node>) {
         let present = Arc::clone(&table.borrow_and_update());
         // Unlike Raft's table, this one is current on nodes without a vote, which may lead later.
         absences.update(&node.ownership().table(), node.is_leased(), node.now_ms());
+        for (process, progress) in node.take_progress() {
+            absences.note_progress(&node.ownership().table(), process, progress, node.now_ms());
+        }
         let leadership = grantor::generation_and_term(node.consensus());
         let is_open = node.lease_grantor().is_active(leadership);
         if status.is_leader
@@ -124,6 +127,14 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
 /// The change that the latest table calls for, if any.
 fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     let table = Arc::clone(&node.consensus().table().borrow());
+    let peers = node.gossip().view().borrow().clone();
+    let is_aware = |member: &Member| {
+        member.id == node.id()
+            || peers.peers.get(&member.id).is_some_and(|peer| peer.metadata.keeps_stopped_copies)
+    };
+    if let Some(change) = table.begin_keeping_stopped_copies(is_aware) {
+        return Some(change);
+    }
     if !table.is_placed() {
         return Some(TableChange::Place(rebalance::place(&table)));
     }
@@ -134,7 +145,7 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
         );
         return Some(TableChange::RaiseLevel(table.common_level()));
     }
-    absences.ended_wait(&table, node.now_ms())
+    absences.ended_wait(&table, configured_grace(node), node.now_ms())
 }
 
 /// The members as candidates for a vote. A member is eligible if it is active, reachable and able to write

@@ -265,6 +265,7 @@ impl Consensus {
     /// See [`ProposeError`]. A change with an unknown outcome may be proposed again.
     pub async fn propose(&self, change: TableChange) -> Result<ChangeResult, ProposeError> {
         let raft = self.raft();
+        let change = self.shared.table.borrow().keeping_stopped_copies(change);
         let write = self.with_rng_seed(raft.client_write(Proposal(change)));
         match tokio::time::timeout(self.shared.timing.node_timeout(), write).await {
             Err(_) => Err(ProposeError::Timeout),

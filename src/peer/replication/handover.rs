@@ -158,6 +158,7 @@ impl HandOver<'_> {
             }
             if streams.has_applied(self.to, &positions)
                 && streams.counted_have_applied(&self.slots, &positions)
+                && !self.node.hub().replication.missed().intersects(&self.slots)
             {
                 return Ok(());
             }

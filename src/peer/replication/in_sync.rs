@@ -4,6 +4,9 @@
 //! Replies wait for a replica from before it is proposed as in sync (R7) until the slot table shows that it is
 //! not (R6). The result of a proposal may be unknown. Then the replica counts until a later proposal is
 //! decided, because that one voids all earlier ones.
+//!
+//! A copy is [detached](crate::hub::replication) from the stop of its member, or of this node, on. It stays in sync until a
+//! write misses it, or until both nodes run and it can be compared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +26,7 @@ use crate::peer::replication::copy_batches::CopyBatches;
 use crate::peer::replication::copy_source::FirstCopy;
 use crate::peer::replication::error::TransferError;
 use crate::peer::replication::sender;
+use crate::peer::slots::ownership::UnloggedSlots;
 use crate::peer::table_client::SubmitError;
 
 /// Time between two checks while there is work, and between two proposals of this node.
@@ -36,6 +40,9 @@ const SETTLE_MS: u64 = 20;
 const COPIES_MAX: usize = 2;
 /// Time for which the plan avoids a node that has refused even a one-slot batch for lack of memory.
 const OUT_OF_MEMORY_MS: u64 = 10_000;
+/// Hash slots that a detached copy leaves one by one. After further writes it leaves all, because each proposal delays a
+/// reply and splits a range.
+const MISSED_SLOTS_MAX: usize = 4;
 
 /// Keeps the in-sync members of this node's slots as the slot table wants them.
 pub async fn run(node: Arc<Node>) {
@@ -65,6 +72,7 @@ pub async fn run(node: Arc<Node>) {
             changed = tables.changed() => if changed.is_err() { return },
             Some(Ok((process, result))) = sets.copies.join_next() => sets.end_copy(process, result),
             Some(_) = sets.proposal.join_next() => {}
+            () = node.hub().replication.wait_for_missed() => {}
             () = next_check, if has_work => {}
         }
     }
@@ -93,8 +101,12 @@ struct InSyncSets {
 /// A node that replicates own slots, or should.
 #[derive(Default)]
 struct Replica {
-    /// Slots of which it is an in-sync member.
+    /// Slots of which it is an in-sync member, except the detached ones.
     in_sync: SlotSet,
+    /// Slots of which it is an in-sync member without getting their changes.
+    detached: SlotSet,
+    /// Slots in which a write has missed its detached copy.
+    missed: SlotSet,
     /// Slots whose in-sync members it should join, and leave.
     joins: SlotSet,
     leaves: SlotSet,
@@ -118,6 +130,13 @@ impl Replica {
     fn used(&self) -> SlotSet {
         self.in_sync.union(&self.joins).union(&self.proposed)
     }
+
+    /// Slots in which its copy must leave the in-sync members if it is detached.
+    fn ending_slots(&self) -> SlotSet {
+        let ending = self.missed.union(&self.leaves);
+        let is_many = self.missed.hash_part().len() > MISSED_SLOTS_MAX;
+        if is_many { ending.union(&SlotSet::hash_slots()) } else { ending }
+    }
 }
 
 impl InSyncSets {
@@ -138,13 +157,17 @@ impl InSyncSets {
 
     /// Whether the in-sync members are those of the plan, so that only a change can call for another step.
     fn is_settled(&self) -> bool {
-        let is_settled = |replica: &Replica| {
+        let is_settled = |(process, replica): (&NodeProcess, &Replica)| {
             let pending = replica.joins.union(&replica.leaves).union(&replica.proposed);
-            pending.is_empty() && !replica.in_sync.is_empty() && !replica.is_stalled
+            let is_at_rest = match self.table.current_member(process.id, process.incarnation) {
+                Some(_) => !replica.in_sync.is_empty() && replica.detached.is_empty() && !replica.is_stalled,
+                None => !replica.detached.intersects(&replica.ending_slots()),
+            };
+            pending.is_empty() && is_at_rest
         };
         !self.node.hub().replication.lacks_room()
             && self.out_of_memory.is_empty()
-            && self.replicas.values().all(is_settled)
+            && self.replicas.iter().all(is_settled)
     }
 
     /// Applies new slot tables until none has arrived for `SETTLE_MS`, or `PERIOD_MS` has passed.
@@ -181,7 +204,7 @@ impl InSyncSets {
         for slot in changed.iter() {
             self.node.hub().replication.record_new_owner(slot);
         }
-        for member in table.owned_ranges(id).flat_map(|range| table.in_sync(range.start)) {
+        for member in table.owned_ranges(id).flat_map(|range| table.in_sync_members(range)) {
             self.replicas.entry(member.process()).or_default();
         }
         let undecided =
@@ -191,7 +214,18 @@ impl InSyncSets {
                 .current_member(process.id, process.incarnation)
                 .map(|_| owned.clone())
                 .unwrap_or_default();
-            replica.in_sync = table.in_sync_slots(process.id).intersection(&own);
+            let is_listed = table.member(process.id).is_some_and(|member| member.process() == *process);
+            let listed = if is_listed {
+                table.in_sync_slots(process.id).intersection(&owned)
+            } else {
+                SlotSet::default()
+            };
+            if !replica.detached.is_subset(&listed) {
+                // The next stream tells the member that it can drop these copies.
+                self.node.streams().close(*process);
+            }
+            replica.detached = replica.detached.intersection(&unchanged).intersection(&listed);
+            replica.in_sync = listed.without(&replica.detached);
             replica.proposed = replica.proposed.intersection(&undecided).intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
             self.node.streams().remove_slots(*process, &changed);
@@ -199,6 +233,10 @@ impl InSyncSets {
         self.owned = owned;
         self.planned = None;
         self.update_streams();
+        if is_recovery && before.cluster.is_bootstrapped() {
+            // The recovered table may list a copy that this node has removed, and that has missed writes since.
+            self.node.hub().replication.note_writes(|_| true);
+        }
         true
     }
 
@@ -261,11 +299,14 @@ impl InSyncSets {
     /// Opens and ends streams, and serves the slots that arrived with their replicas.
     fn update_streams(&mut self) {
         let node = Arc::clone(&self.node);
+        let unlogged = node.ownership().unlogged();
+        self.detach_copies(&unlogged);
         // An unused stream stays until it has told its node to drop the last copies.
         let is_needed = |process: &NodeProcess, replica: &Replica| {
             let is_member = self.table.current_member(process.id, process.incarnation).is_some();
             is_member
-                && (!replica.used().is_empty() || !replica.is_stalled && !node.streams().is_idle(*process))
+                && (!replica.used().union(&replica.detached).is_empty()
+                    || !replica.is_stalled && !node.streams().is_idle(*process))
         };
         let processes: Vec<NodeProcess> = self
             .replicas
@@ -276,7 +317,6 @@ impl InSyncSets {
         for process in node.streams().set_replicas(&processes) {
             tokio::spawn(sender::send_changes(Arc::clone(&node), process));
         }
-        let unlogged = node.ownership().unlogged();
         if !unlogged.all.is_empty() {
             let continued = |(process, replica): (&NodeProcess, &Replica)| {
                 (*process, replica.in_sync.intersection(&unlogged.continued))
@@ -285,10 +325,74 @@ impl InSyncSets {
             node.streams().adopt(&unlogged.all.intersection(&self.owned), &replicas);
         }
         self.update_counted();
-        self.replicas.retain(|process, _| processes.contains(process));
+        self.replicas.retain(|process, replica| processes.contains(process) || !replica.detached.is_empty());
         if !unlogged.all.is_empty() {
             node.ownership().serve_logged(&unlogged.all);
         }
+    }
+
+    /// Detaches the copies that get no changes because of a stop. Call it while replies still wait for them.
+    fn detach_copies(&mut self, unlogged: &UnloggedSlots) {
+        // A restored process keeps the state of its snapshot until a table lists it.
+        if self.table.current_member(self.node.id(), self.node.incarnation()).is_none() {
+            return;
+        }
+        let streams = self.node.streams();
+        let mut detached = SlotSet::default();
+        let mut added = SlotSet::default();
+        for (process, replica) in &mut self.replicas {
+            let unattached = replica.in_sync.without(&streams.slots(*process)).without(&unlogged.continued);
+            let is_stalled = || streams.is_stalled(*process, self.node.local().lease_ns() / 2);
+            let slots = match self.table.current_member(process.id, process.incarnation) {
+                None => replica.in_sync.clone(),
+                Some(member) if member.is_restarting() && !replica.counted.is_empty() && is_stalled() => {
+                    replica.in_sync.clone()
+                }
+                Some(member) if member.is_restarting() => unattached,
+                // A copy that has had a stream is lost, and one of a slot that is still arriving will get a stream.
+                Some(_) if unattached.is_subset(&replica.counted) => SlotSet::default(),
+                Some(_) => {
+                    unattached.without(&replica.counted).intersection(&self.node.ownership().taken_over())
+                }
+            };
+            replica.in_sync = replica.in_sync.without(&slots);
+            replica.detached = replica.detached.union(&slots);
+            detached = detached.union(&replica.detached);
+            added = added.union(&slots);
+        }
+        let hub = self.node.hub();
+        // Commands note their writes from here on, and the logs show the earlier ones.
+        hub.replication.set_detached(&detached);
+        let emptied = unlogged.all.without(&unlogged.continued);
+        let missed = hub.replication.unreplicated(&hub.keyspace, &added).union(&emptied);
+        hub.replication.note_writes(|slot| missed.contains(slot));
+    }
+
+    /// The detached copies that should leave the in-sync members: those that a write has `missed`, and those that can be
+    /// compared now.
+    fn ending_copies(&mut self, missed: &SlotSet) -> Vec<ReplicaChange> {
+        let stays = |process: NodeProcess| {
+            self.table
+                .current_member(process.id, process.incarnation)
+                .is_some_and(|member| !member.is_restarting())
+        };
+        let mut changes = Vec::new();
+        for (process, replica) in &mut self.replicas {
+            replica.missed = replica.missed.union(&replica.detached.intersection(missed));
+            let mut slots = replica.detached.intersection(&replica.ending_slots());
+            if stays(self.node.process())
+                && stays(*process)
+                && self.node.streams().open_stream(*process).is_some()
+            {
+                slots = replica.detached.clone();
+                replica.missed = SlotSet::default();
+            }
+            let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
+            let change =
+                ReplicaChange { replica, replica_incarnation, joins: false, slots: slots.to_ranges() };
+            changes.extend(Some(change).filter(|_| !slots.is_empty()));
+        }
+        changes
     }
 
     /// Makes replies wait for each replica in its in-sync slots, and in those that it should join and has a copy of.
@@ -338,8 +442,9 @@ impl InSyncSets {
     /// Proposes the replicas that should leave the in-sync members of some slots, and those that can join.
     fn propose(&mut self) {
         let now_ns = self.node.clock().mono_ns();
-        let mut changes = Vec::new();
-        let mut is_urgent = false;
+        let missed = self.node.hub().replication.missed();
+        let mut changes = self.ending_copies(&missed);
+        let mut is_urgent = !changes.is_empty();
         let lease_ns = self.node.local().lease_ns();
         let renewed_ns = self.node.hub().cluster.router.lease_until_ns().saturating_sub(lease_ns);
         // The replicas of these slots have the only copies.
@@ -368,7 +473,7 @@ impl InSyncSets {
             if is_urgent { PERIOD_MS } else { PERIOD_PER_MEMBER_MS * self.table.members.len() as u64 };
         if changes.is_empty()
             || !self.proposal.is_empty()
-            || now_ns < self.proposed_ns + period_ms * 1_000_000
+            || missed.is_empty() && now_ns < self.proposed_ns + period_ms * 1_000_000
         {
             return;
         }

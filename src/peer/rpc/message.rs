@@ -150,6 +150,7 @@ pub enum RpcRequest {
     /// Request for the checksums of these keys in the replica's copy of a slot.
     KeyChecksums { slot: u16, names: Vec<Vec<u8>>, seed: u64 },
     /// Request for the node's [report](crate::hub::overview::report), which is the payload of the response.
+    /// As a notification, its payload is the sender's [progress](crate::cluster::absences::SnapshotProgress).
     GetReport,
 }
 

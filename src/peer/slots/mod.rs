@@ -5,6 +5,7 @@
 //! - `claim`: lets the replication threads change copies while the slot table changes
 //! - `pause`: the pause of slots during a hand-over
 //! - `restore`: stops serving for a snapshot, and restores the state of the slots from it
+//! - `progress`: tells the other nodes that this one still saves or loads its snapshot
 //! - `client_notices`: notifies clients of slots that this node has lost
 
 pub mod claim;
@@ -13,4 +14,5 @@ mod copies;
 pub mod followed;
 pub mod ownership;
 pub mod pause;
+pub mod progress;
 mod restore;

@@ -82,6 +82,12 @@ pub(super) struct OwnershipState {
     most_members: usize,
 }
 
+impl OwnershipState {
+    pub(super) fn taken_over(&self) -> SlotSet {
+        all_slots().filter(|slot| self.epochs[usize::from(slot.number())] != 0).collect()
+    }
+}
+
 /// Slots that arrived with in-sync replicas, and whose log has not begun.
 #[derive(Clone, Default)]
 pub struct UnloggedSlots {
@@ -302,6 +308,11 @@ impl SlotOwnership {
         self.state.lock().withheld.clone()
     }
 
+    /// The slots of this node whose keys are in place.
+    pub fn taken_over(&self) -> SlotSet {
+        self.state.lock().taken_over()
+    }
+
     /// The slots that wait for [`Self::serve_logged`].
     pub fn unlogged(&self) -> UnloggedSlots {
         self.state.lock().unlogged.clone()
@@ -424,7 +435,7 @@ fn is_successor(table: &SlotTable, current: &SlotTable, known_cluster: ClusterId
         && table.full_version() > current.full_version()
 }
 
-pub(super) fn all_slots() -> impl Iterator<Item = Slot> {
+fn all_slots() -> impl Iterator<Item = Slot> {
     (0..ALL_SLOTS_COUNT as u16).filter_map(Slot::new)
 }
 

@@ -5,11 +5,10 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::Slot;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::peer::slots::copies::Copies;
-use crate::peer::slots::ownership::{OwnershipState, SlotOwnership, all_slots};
+use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
 
 impl SlotOwnership {
     /// Stops serving and replicating for good, so that no command or primary changes a key any more. The state for the
@@ -26,16 +25,15 @@ impl SlotOwnership {
         let table = Arc::clone(&state.view.table);
         let owned = table.owned_slots(self.process.id);
         let copies = &state.copies;
-        let is_taken_over = |slot: &Slot| state.epochs[usize::from(slot.number())] != 0;
         // A copy with half of a unit is like one that has missed changes.
         let complete = copies.complete.without(&copies.in_unit).without(&owned);
         let others = copies.followed.union(&copies.outdated).without(&owned);
-        let slots = all_slots().filter(is_taken_over).collect::<SlotSet>().union(&others);
+        let slots = state.taken_over().union(&others);
         let node = SavedNode {
             id: self.process.id,
             incarnation: state.predecessor.unwrap_or(self.process.incarnation),
             table: (*table).clone(),
-            complete: complete.to_ranges(),
+            complete: complete.union(&self.replicated_slots(&state)).to_ranges(),
             outdated: others.without(&complete).to_ranges(),
         };
         state.copies = Copies { revision: copies.revision, ..Copies::default() };
@@ -46,6 +44,17 @@ impl SlotOwnership {
         self.hub.cluster.wake_waiting_clients();
         self.loss_notifier().notify_lost(&SlotSet::all());
         self.stopped.send_replace(Some((node, slots)));
+    }
+
+    /// The slots of this node of which all in-sync members have every write.
+    fn replicated_slots(&self, state: &OwnershipState) -> SlotSet {
+        // An absent process has forgotten the progress of its replicas.
+        let is_present = state.view.table.current_member(self.process.id, self.process.incarnation).is_some();
+        if !is_present && state.predecessor.is_none() {
+            return SlotSet::default();
+        }
+        let slots = state.taken_over().without(&state.unlogged.all.without(&state.unlogged.continued));
+        slots.without(&self.hub.replication.unreplicated(&self.hub.keyspace, &slots))
     }
 
     /// Waits for [`Self::stop`], and for the changes that were being applied then. Returns the state for the next
@@ -76,6 +85,10 @@ impl SlotOwnership {
         state.predecessor = Some(saved.incarnation);
         // The keys of its own slots come from the snapshot, and not from copies.
         state.unannounced_losses = SlotSet::default();
+        // The table that lists this process may have any copy in sync, and commands run before the streams know of it.
+        let unreplicated = owned.without(&SlotSet::from_ranges(&saved.complete));
+        self.hub.replication.set_detached(&SlotSet::all());
+        self.hub.replication.note_writes(|slot| unreplicated.contains(slot));
         // The loaded keys may need a little more memory than before, which must not cost any of them.
         keyspace.set_rebalanced(true);
         let [complete, outdated] =
@@ -97,7 +110,7 @@ impl SlotOwnership {
     }
 
     /// Ends the restored copies when a table lists this process, because no primary sends their changes. Those that are
-    /// still in sync stay, for the case that their primary does not return.
+    /// still in sync stay until their primary removes or compares them.
     pub(super) fn end_restore(&self, state: &mut OwnershipState) {
         let table = Arc::clone(&state.view.table);
         let is_listed = table.member(self.process.id).is_some_and(|own| own.process() == self.process);

@@ -32,6 +32,8 @@ const RETAINED_BYTES_MAX: usize = 256 * 1024;
 const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
 /// Marks a slot that no other node replicates.
 const NOT_LOGGED: u64 = u64::MAX;
+/// Added to the block before a slot's first logged change, until that change.
+const UNCHANGED: u64 = 1 << 63;
 
 /// Expected time to seal the open block, which encodes the keys whose encoding was deferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,7 +105,12 @@ impl ReplicationLog {
 
     /// Number of the block with the last change of a slot; `None` if the slot is not logged.
     pub(super) fn last_change(&self, slot: LocalSlot) -> Option<u64> {
-        self.slots.get(slot.index()).copied().filter(|&block| block != NOT_LOGGED)
+        self.slots.get(slot.index()).filter(|block| **block != NOT_LOGGED).map(|block| block & !UNCHANGED)
+    }
+
+    /// As [`Self::last_change`], but also `None` if the slot has not changed since its log began.
+    pub(super) fn last_logged_change(&self, slot: LocalSlot) -> Option<u64> {
+        self.slots.get(slot.index()).copied().filter(|&block| block < UNCHANGED)
     }
 
     /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
@@ -125,7 +132,7 @@ impl ReplicationLog {
     /// Logs the changes of a slot from now on.
     pub(super) fn add_slot(&mut self, slot: LocalSlot) {
         if !self.has_slot(slot) {
-            self.slots[slot.index()] = self.open_block - 1;
+            self.slots[slot.index()] = UNCHANGED | (self.open_block - 1);
         }
     }
 

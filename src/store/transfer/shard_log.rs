@@ -88,6 +88,11 @@ impl Shard {
         self.log()?.last_change(slot)
     }
 
+    /// As [`Self::last_change`], but also `None` if the slot has not changed since its log began.
+    pub fn last_logged_change(&self, slot: LocalSlot) -> Option<u64> {
+        self.log()?.last_logged_change(slot)
+    }
+
     /// The sealed blocks from `number` on. `None` if some were dropped: the replica must copy its slots again.
     pub fn blocks_from(&self, number: u64) -> Option<Vec<Arc<Block>>> {
         self.log()?.blocks_from(number)

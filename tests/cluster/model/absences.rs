@@ -1,4 +1,4 @@
-//! A model of two nodes that pause, crash, stop and return, while a client appends to a list (R13 to R15). The slot
+//! A model of two nodes that pause, crash, stop and return, while a client appends to a list (R6, R13 to R15). The slot
 //! table, the leader's placement and the choice of hand-overs are the production code.
 //!
 //! Simplifications:
@@ -29,6 +29,10 @@ const ELEMENTS: u8 = 2;
 /// The rules for absent members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
+    /// R6: a member that stops stays in sync.
+    KeepStoppedCopies,
+    /// R6: the primary removes it before the first write.
+    RemoveBeforeWrite,
     /// R13: a slot without another copy waits for its member.
     Wait,
     /// R14: a copy replaces the old keys of its target. Otherwise they are merged by key: an old key stays unless the
@@ -125,7 +129,8 @@ struct Node {
     keys: Keys,
     /// The last snapshot, and the process that has saved it. The model never deletes it.
     snapshot: Option<(u64, Keys)>,
-    /// For the check only: it has kept the list, it has missed no chance of a write, and its wait has not ended.
+    /// For the check only: it has kept the list, and its wait has not ended. It has missed no write, and
+    /// no chance of one unless it has stopped.
     is_holder: bool,
 }
 
@@ -226,14 +231,14 @@ impl State {
         Some(())
     }
 
-    fn add_replica(&mut self, owner: usize) -> Option<()> {
+    fn set_in_sync(&mut self, owner: usize, joins: bool) -> Option<()> {
         let NodeProcess { id, incarnation } = self.member(owner).process();
         let replica = self.member(1 - owner);
         let slots = vec![(SLOT, SLOT)];
         let changes = vec![ReplicaChange {
             replica: replica.id,
             replica_incarnation: replica.incarnation,
-            joins: true,
+            joins,
             slots,
         }];
         self.apply(&TableChange::SetInSync { id, incarnation, changes, known: self.table.0.version })
@@ -266,8 +271,10 @@ impl Absences {
         let is_in_sync = state.is_in_sync(node);
         let is_served = state.table.0.owner(SLOT).is_some_and(Member::is_present);
         let is_working = self.is_working(state, node);
+        let has_stopped = state.member(node).is_restarting() && state.nodes[node].phase == Phase::Stopped;
         let Node { phase, keys, is_holder, .. } = &mut state.nodes[node];
-        *is_holder = if is_owner || is_in_sync { *is_holder || is_working } else { *is_holder && !is_served };
+        let stays = !is_served || has_stopped && keys.epoch == Epoch::Current;
+        *is_holder = if is_owner || is_in_sync { *is_holder || is_working } else { *is_holder && stays };
         if *phase != Phase::Running {
             return;
         }
@@ -286,6 +293,11 @@ impl Absences {
         if state.is_in_sync(other) && state.member(other).is_present() {
             self.is_working(state, other).then_some(())?;
             state.nodes[other].keys.list.push(state.appended);
+        } else {
+            state.nodes[other].is_holder = false;
+            if state.is_in_sync(other) && self.has(Rule::RemoveBeforeWrite) {
+                state.set_in_sync(owner, false)?;
+            }
         }
         state.nodes[owner].keys.list.push(state.appended);
         state.list.push(state.appended);
@@ -302,7 +314,7 @@ impl Absences {
             keys.list = state.nodes[other].keys.list.clone();
         }
         state.nodes[other].keys = keys;
-        state.add_replica(owner)
+        state.set_in_sync(owner, true)
     }
 
     fn hand_over(&self, state: &mut State) -> Option<()> {
@@ -338,7 +350,10 @@ impl Absences {
             is_silent.then_some(NewAbsence { id, joined_at, state: membership, since_ms: 0, wait_s })
         };
         let absences = nodes.iter().map(absence).collect::<Option<_>>()?;
-        state.apply(&TableChange::SetAbsent(absences))
+        state.apply(&match self.has(Rule::KeepStoppedCopies) {
+            true => TableChange::SetStopped(absences),
+            false => TableChange::SetAbsent(absences),
+        })
     }
 
     /// Executes an action; `None` if it is not possible.
@@ -373,7 +388,7 @@ impl Absences {
                 (state.nodes[node].phase == Phase::Running && !state.is_listed(node)).then_some(())?;
                 let member = member(node, state.nodes[node].incarnation);
                 let change = match state.nodes[node].predecessor.take() {
-                    Some(predecessor) => TableChange::Resume { member, predecessor },
+                    Some(predecessor) => TableChange::Return { member, predecessor },
                     None => TableChange::Join(member),
                 };
                 state.apply(&change)?

@@ -249,6 +249,9 @@ fn each_absence_rule_is_necessary() {
     ] {
         breaks(&format!("{rule:?}"), Absences { without: Some(rule), ..TWO_FAULTS });
     }
+    for rule in [Rule::KeepStoppedCopies, Rule::RemoveBeforeWrite] {
+        breaks(&format!("{rule:?}"), Absences { without: Some(rule), replicas: 1, ..TWO_FAULTS });
+    }
 }
 
 const DISKS: &[bool] = &[true; 3];

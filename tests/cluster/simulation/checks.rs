@@ -31,6 +31,8 @@ pub struct Seen {
     pub deaths: u64,
     /// For each slot, the number of times that it has started empty after it had an owner.
     empty_starts: BTreeMap<Slot, u64>,
+    /// See [`Seen::take_new_starts`].
+    new_starts: SlotSet,
     /// Whether the nodes are full, so that copies may lack keys, and slots may lack copies.
     pub are_nodes_full: bool,
 }
@@ -76,6 +78,7 @@ impl Seen {
             let gone = gone.filter(|process| table.current_member(process.id, process.incarnation).is_none());
             self.deaths += gone.filter(|process| !self.left.contains(process)).count() as u64;
             let is_recovery = table.generation != before.generation;
+            self.note_new_starts(&before, table);
             let is_new =
                 |range: &&SlotRange| range.continues == 0 && (range.epoch > before.version || is_recovery);
             for range in table.ranges.iter().filter(is_new) {
@@ -89,6 +92,22 @@ impl Seen {
                 }
             }
         }
+    }
+
+    fn note_new_starts(&mut self, before: &SlotTable, table: &SlotTable) {
+        for range in table.ranges.iter().filter(|range| range.epoch > before.version) {
+            let owner = before.owner(range.start).and_then(|owner| table.member(owner.id));
+            let is_handed_over =
+                owner.is_some_and(|owner| owner.absence.is_none_or(|absence| absence.version > range.epoch));
+            if !is_handed_over || range.continues == 0 {
+                self.new_starts.insert_range(range.start, range.end);
+            }
+        }
+    }
+
+    /// The slots that have failed over or started empty since the last call. Only their new owner has a valid copy then.
+    pub fn take_new_starts(&mut self) -> SlotSet {
+        std::mem::take(&mut self.new_starts)
     }
 
     /// Number of times that a slot has started empty after it had an owner.
@@ -121,7 +140,11 @@ impl Seen {
             })
         };
         let is_in_sync = |node: &Arc<Node>| {
-            self.newest.in_sync(slot.number()).any(|member| member.process() == node.process())
+            // The copy of a node that stops stays in sync although it misses evictions.
+            let mut members = self.newest.in_sync(slot.number());
+            members.any(|member| {
+                member.process() == node.process() && !(self.are_nodes_full && member.is_restarting())
+            })
         };
         for replica in hosts.iter().filter_map(Host::node).filter(is_in_sync) {
             assert!(
@@ -192,7 +215,7 @@ impl Seen {
 
 /// Whether the owner or an in-sync replica of a range still has its keys, and has not been silent for too long (S7).
 fn may_return(table: &SlotTable, range: &SlotRange, hosts: &[Host]) -> bool {
-    let mut holders = table.in_sync(range.start).chain(table.owner(range.start));
+    let mut holders = table.in_sync_members(range).chain(table.owner(range.start));
     holders.any(|holder| hosts.iter().any(|host| host.must_be_awaited(holder.process())))
 }
 

@@ -20,6 +20,8 @@
 //! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has invalidated. A
 //!   [script](caching) checks this.
 //! - S12: In the [databases](databases) 1 to 15, no transaction is kept in part, and no acknowledged one is lost.
+//! - S13: No slot starts empty while a running node or its snapshot has a current copy. S7 checks the copies that the slot
+//!   table lists, and the [operator](operator) those that it should list.
 //!
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised times.
 //!
@@ -44,6 +46,7 @@ mod isolation;
 mod join;
 mod migration;
 mod network;
+mod operator;
 mod partitions;
 mod process;
 mod publishers;
@@ -535,6 +538,7 @@ const SCRIPTS: &[Script] = &[
     script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
     script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
     script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
+    script!(operator::a_quorum_serves_all_current_copies_after_stops_in_any_order, 6),
     script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
     script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
     script!(partitions::a_node_that_cannot_send_is_replaced, 2),

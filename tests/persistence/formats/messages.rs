@@ -7,6 +7,7 @@ use std::time::Duration;
 use chitchat::transport::{ChannelTransport, Transport};
 use chitchat::{ChitchatConfig, ChitchatId, ChitchatMessage, FailureDetectorConfig, spawn_chitchat};
 use larder::base::format::FormatLevels;
+use larder::cluster::absences::SnapshotProgress;
 use larder::cluster::bootstrap::PersistedState;
 use larder::cluster::forecast::{KeyCount, NodeMemory};
 use larder::cluster::id::{ClusterId, NodeId};
@@ -65,6 +66,7 @@ fn requests_and_responses_are_frozen() {
     check_rpc::<RpcRequest>("rpc-request");
     check_rpc::<RpcResponse>("rpc-response");
     check_rpc::<Statement>("witness-statement");
+    check_rpc::<SnapshotProgress>("snapshot-progress");
     check_postcard::<RaftMessage>("raft-message");
     check_postcard::<RaftReply>("raft-reply");
     check_postcard::<SlotTable>("slot-table");
@@ -150,6 +152,7 @@ fn the_metadata_of_a_node_is_frozen() {
         name: "first".to_owned(),
         has_dir: true,
         levels: FormatLevels::of_release(5),
+        keeps_stopped_copies: true,
         table_generation: 6,
         table_version: 7,
         cluster: ClusterId(8),

@@ -1,0 +1,117 @@
+//! The snapshot of a cluster node: the reports of its progress, and the fate of the file after the load.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread;
+
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::app::cluster::{new_runtime, settings};
+use crate::base::slot::Slot;
+use crate::base::text::counted;
+use crate::cluster::absences::SnapshotProgress;
+use crate::cluster::saved_node::SavedNode;
+use crate::cluster::slot_set::SlotSet;
+use crate::hub::Hub;
+use crate::peer::node::Node;
+use crate::peer::slots::progress::{self, REPORT_PERIOD};
+use crate::persistence::restart::LoadedFile;
+
+/// A thread that tells the other nodes of the progress of a snapshot, until the value is dropped.
+pub struct ProgressReports {
+    _is_needed: oneshot::Sender<()>,
+}
+
+impl ProgressReports {
+    /// Reports the load of the snapshot of `saved`. `clients` are the addresses that serve clients.
+    pub fn of_load(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
+        Self::start(hub, clients, saved, |hub| SnapshotProgress::Loading {
+            bytes: hub.persistence.status().load.loaded_bytes,
+        })
+    }
+
+    /// Reports the save at a shutdown.
+    pub fn of_save(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
+        Self::start(hub, clients, saved, |hub| SnapshotProgress::Saving {
+            keys: hub.persistence.status().final_saved_keys.unwrap_or(0),
+        })
+    }
+
+    fn start(
+        hub: &Arc<Hub>,
+        clients: &[SocketAddr],
+        saved: SavedNode,
+        progress: fn(&Hub) -> SnapshotProgress,
+    ) -> Option<Self> {
+        let (is_needed, released) = oneshot::channel();
+        let hub = Arc::clone(hub);
+        let clients = clients.to_vec();
+        let report = async move {
+            // Most snapshots need no report, and no connection.
+            sleep(REPORT_PERIOD).await;
+            let config = settings(&hub.config.load(), &clients)?;
+            progress::report(&hub, &config, &saved, progress).await;
+            anyhow::Ok(())
+        };
+        let warn = |error: anyhow::Error| {
+            tracing::warn!("the other nodes do not learn the progress of the snapshot: {error:#}");
+        };
+        let run = move || {
+            let until_released = async {
+                tokio::select! {
+                    biased;
+                    _ = released => Ok(()),
+                    result = report => result,
+                }
+            };
+            new_runtime().and_then(|runtime| runtime.block_on(until_released)).unwrap_or_else(warn);
+        };
+        let spawned = thread::Builder::new().name("larder-progress".to_owned()).spawn(run);
+        spawned.map_err(|error| warn(error.into())).ok()?;
+        Some(Self { _is_needed: is_needed })
+    }
+}
+
+/// A snapshot whose keys are loaded, before the cluster has decided on them.
+pub struct LoadedSnapshot {
+    node: SavedNode,
+    file: LoadedFile,
+    /// The number of keys in each slot.
+    keys: Vec<(Slot, u64)>,
+}
+
+impl LoadedSnapshot {
+    /// Call it before the node starts, because that purges keys.
+    pub fn new(hub: &Hub, node: SavedNode, file: LoadedFile) -> Self {
+        let keys = SlotSet::all().iter().map(|slot| (slot, hub.keyspace.slot_len(slot) as u64)).collect();
+        Self { node, file, keys }
+    }
+
+    /// Removes the file once the slot table lists this process: no later process can use it, and the next one needs its
+    /// room. A file with keys that the cluster has not taken is kept.
+    pub async fn release(self, node: Arc<Node>) {
+        if node.ownership().predecessor().is_none() {
+            return self.file.keep("it belongs to another node or cluster, so its keys are discarded");
+        }
+        let mut tables = node.ownership().subscribe();
+        while node.ownership().predecessor().is_some() {
+            if tables.changed().await.is_err() {
+                return;
+            }
+        }
+        // After a stop, the file may be the next snapshot.
+        if node.hub().cluster.router.is_stopped() {
+            return;
+        }
+        let lost = self.node.lost_slots(&node.ownership().table());
+        match self.keys.iter().filter(|(slot, _)| lost.contains(*slot)).map(|(_, keys)| keys).sum::<u64>() {
+            0 => self.file.remove(),
+            keys => self.file.keep(&format!(
+                "the cluster did not take {} of it, because their slots went on without this node; \
+                `larder import` loads the file, also over newer values",
+                counted(keys, "key")
+            )),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Copies of stopped members: a member that stops with a snapshot stays in sync until a write misses it (R6).
+//!
+//! Neither its absence nor its return removes it from the in-sync members. Only the primary does: before it acknowledges
+//! a write, or to compare the copy after the return. So nodes may stop and start in any order without losing a copy.
+//!
+//! A node of an earlier release knows neither these changes nor that duty of a primary. So the leader first records that
+//! all members know them. It uses an agreed setting, because gossip forgets the members that have not returned.
+
+use std::sync::Arc;
+
+use super::settings::SettingChanges;
+use super::{Member, SlotRange, SlotTable, TableChange};
+
+/// The kind of the agreed setting, and the name of its only entry.
+const SETTING: &str = "stopped-copies";
+
+/// The effect of an absence or a return on the in-sync members.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoppedCopies {
+    Leave,
+    Stay,
+}
+
+impl SlotTable {
+    /// Whether the cluster keeps the copies of stopped members in sync.
+    pub fn keeps_stopped_copies(&self) -> bool {
+        !self.settings_of(SETTING).entries.is_empty()
+    }
+
+    /// The change after which the cluster [keeps them](Self::keeps_stopped_copies); `None` if it does so already, or if
+    /// a member is not `aware` of the rule.
+    pub fn begin_keeping_stopped_copies(&self, is_aware: impl Fn(&Member) -> bool) -> Option<TableChange> {
+        if self.keeps_stopped_copies() || !self.members.iter().all(is_aware) {
+            return None;
+        }
+        let change = TableChange::SetSettings(SettingChanges {
+            kind: SETTING.to_owned(),
+            entries: vec![(SETTING.to_owned(), Some(Arc::from([])))],
+            known: self.settings_of(SETTING).version,
+        });
+        // The other settings may leave no room.
+        self.clone().apply(&change).is_ok().then_some(change)
+    }
+
+    /// The form of a change that the leader proposes.
+    pub fn keeping_stopped_copies(&self, change: TableChange) -> TableChange {
+        match change {
+            _ if !self.keeps_stopped_copies() => change,
+            TableChange::SetAbsent(absences) => TableChange::SetStopped(absences),
+            TableChange::Resume { member, predecessor } => TableChange::Return { member, predecessor },
+            _ => change,
+        }
+    }
+
+    /// Whether a copy of a range is as its member, or the owner, has loaded it from a snapshot: the return of one of them
+    /// was the last decision. The copy is valid, but gets no changes until the primary has compared it.
+    pub(in crate::cluster) fn awaits_comparison(&self, range: &SlotRange, replica: &Member) -> bool {
+        let has_returned = |member: &Member| member.joined_at == range.decided_at;
+        let owner = self.members.get(usize::from(range.owner));
+        range.decided_at != 0 && (has_returned(replica) || owner.is_some_and(has_returned))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use crate::base::slot::SLOT_COUNT;
+    use crate::cluster::slot_table::in_sync::ReplicaChange;
+    use crate::cluster::slot_table::tests::{
+        absent, commit, emptied_since, end_of_wait, fail, member, new_state, replicated, resumed,
+        run_primaries, settle,
+    };
+    use crate::cluster::slot_table::{ChangeError, MembershipState, SlotTable, TableChange};
+
+    fn cluster(count: u8, replicas: u8) -> SlotTable {
+        let mut table = replicated(count, replicas);
+        assert_eq!(table.begin_keeping_stopped_copies(|known| known.id != member(1).id), None);
+        let change = table.begin_keeping_stopped_copies(|_| true).expect("a change");
+        commit(&mut table, &change);
+        assert_eq!(table.begin_keeping_stopped_copies(|_| true), None);
+        table
+    }
+
+    fn propose(table: &mut SlotTable, change: impl FnOnce(&SlotTable) -> TableChange) {
+        let change = table.keeping_stopped_copies(change(table));
+        commit(table, &change);
+    }
+
+    fn stop(table: &mut SlotTable, number: u8) {
+        propose(table, |table| new_state(table, number, MembershipState::Restarting));
+        run_primaries(table, &BTreeSet::new());
+        propose(table, |table| absent(table, &[number], MembershipState::Restarting, 30));
+    }
+
+    #[test]
+    fn the_first_two_nodes_to_stop_have_all_slots_without_the_last() {
+        let mut table = cluster(3, 1);
+        let version = table.version;
+        for number in [0, 1] {
+            stop(&mut table, number);
+        }
+        for number in [0, 1] {
+            propose(&mut table, |table| resumed(table, number));
+        }
+        assert_eq!(table.under_replicated(), SLOT_COUNT, "no copy has been compared");
+        let waiting = table.owned_slots(member(2).id);
+        propose(&mut table, |table| absent(table, &[2], MembershipState::Restarting, 30));
+        assert!(table.unserved_slots() == waiting, "the owner may be about to return, too");
+        propose(&mut table, |table| end_of_wait(table, 2));
+        assert!(table.unserved_slots().is_empty() && emptied_since(&table, version).is_empty());
+    }
+
+    #[test]
+    fn a_stopped_copy_stays_beside_its_replacement_until_the_primary_removes_it() {
+        let mut table = cluster(3, 1);
+        let Some(stopped) = table.members.first().map(|first| first.process()) else { panic!("no member") };
+        let held = table.owned_slots(stopped.id).union(&table.in_sync_slots(stopped.id));
+        stop(&mut table, 0);
+        assert_eq!(table.under_replicated(), held.len());
+        propose(&mut table, |table| end_of_wait(table, 0));
+        settle(&mut table);
+        assert!(table.in_sync_slots(stopped.id) == held);
+
+        let slot = held.iter().next().expect("a slot");
+        let primary = table.owner(slot.number()).expect("an owner").process();
+        let change = |joins, known| TableChange::SetInSync {
+            id: primary.id,
+            incarnation: primary.incarnation,
+            changes: vec![ReplicaChange {
+                replica: stopped.id,
+                replica_incarnation: stopped.incarnation,
+                joins,
+                slots: vec![(slot.number(), slot.number())],
+            }],
+            known,
+        };
+        table.apply(&change(false, table.version)).expect("a removal");
+        assert_eq!(table.in_sync_slots(stopped.id).len(), held.len() - 1);
+        assert_eq!(table.apply(&change(true, table.version)), Err(ChangeError::NoChange));
+    }
+
+    #[test]
+    fn stopped_copies_make_room_for_replicas_and_failed_ones_leave_at_once() {
+        let mut table = cluster(6, 3);
+        stop(&mut table, 0);
+        propose(&mut table, |table| end_of_wait(table, 0));
+        settle(&mut table);
+        assert!(table.in_sync_slots(member(0).id).is_empty());
+        let mut failed = table.clone();
+        fail(&mut failed, &[1]);
+        propose(&mut table, |table| absent(table, &[1], MembershipState::Active, 10));
+        assert_eq!(table, failed);
+    }
+}
