@@ -126,7 +126,13 @@ impl Connection {
             blocked.deadline_ms = Some(0);
             return self.retry_request(cx, scratch, *parked);
         }
+        // Without a lease the reply could not leave, and the connection would close. A gateway holds the command instead.
+        let worker = &scratch.worker;
+        let is_held = parked.session.serves_gateway()
+            && parked.slot.is_some()
+            && !worker.hub.cluster.router.has_lasting_lease(worker.state.clock.boot_ns());
         match reason {
+            UnblockReason::Timeout if is_held => return self.retry_request(cx, scratch, *parked),
             UnblockReason::Timeout => parked.on_timeout.write(&mut parked.reply),
             UnblockReason::Error => parked.reply.error(&Error::Unblocked),
             UnblockReason::Retry => return self.retry_request(cx, scratch, *parked),
@@ -151,7 +157,7 @@ impl Connection {
             ReplyMode::Skip => self.movable.session.reply_mode = ReplyMode::On,
             ReplyMode::Off | ReplyMode::SkipNext => {}
         }
-        self.after_unblock(cx, scratch);
+        self.after_unblock(cx, scratch, true);
     }
 
     /// Runs the request again, with its original place in the queues.
@@ -186,13 +192,15 @@ impl Connection {
                 self.offload(&mut scratch.worker, &mut reply, parked.args);
                 if self.movable.blocked.is_none() {
                     self.append_late_reply(scratch, reply);
-                    self.after_unblock(cx, scratch);
+                    self.after_unblock(cx, scratch, true);
                 }
             }
             CommandOutcome::Done => {
                 self.movable.session.queue_ticket = None;
                 self.append_late_reply(scratch, reply);
-                self.after_unblock(cx, scratch);
+                // A request that was refused for lack of a lease gets that reply.
+                let touched_data = scratch.worker.state.touched_data;
+                self.after_unblock(cx, scratch, touched_data);
             }
         }
     }
@@ -207,9 +215,9 @@ impl Connection {
         if reply.exceeds_limit() { output.error(&REPLY_TOO_LARGE) } else { output.append(reply) }
     }
 
-    fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
+    fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, touched_data: bool) {
         scratch.worker.refresh_now();
-        scratch.worker.state.touched_data = true;
+        scratch.worker.state.touched_data = touched_data;
         let reply = self.movable.unsent.as_deref().unwrap_or(&scratch.output);
         hold(&mut self.movable.held, &mut self.movable.session, None, reply);
         let reply_bytes = self

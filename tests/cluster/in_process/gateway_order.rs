@@ -385,6 +385,60 @@ fn a_write_is_not_sent_into_a_silent_link() {
 }
 
 #[test]
+fn a_held_watch_protects_the_transaction_at_the_next_owner() {
+    let log = Arc::new(Log::default());
+    let failing = fake_node(&log, |log, _| {
+        log.note("failed");
+        Answer::Hangup
+    });
+    let next = fake_node(&log, |log, request| {
+        log.note(request);
+        reply_text(if request == "EXEC" { "*1\r\n:1" } else { "+OK" })
+    });
+    let stage = TestGateway::new([failing, next]);
+    let mut client = stage.connect();
+    send(&mut client, &stage.key, &["WATCH #", "MULTI", "INCR #", "EXEC"]);
+    assert!(log.has("failed", LIMIT));
+    stage.assign_slot_to(2);
+    for reply in ["OK", "OK", "QUEUED", "[1]"] {
+        client.expect(reply);
+    }
+    assert_eq!(log.times(&format!("WATCH {}", stage.key)), 1, "{:#?}", log.lines());
+}
+
+/// Opens a link to the node, as the gateway of another one does.
+fn link_to(node: &Node) -> TcpStream {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let accepted = open_link(listener.local_addr().expect("an address"), id(1)).expect("a link");
+    let links = &node.hub.cluster.gateway_links;
+    wait_until("the node accepts links", || links.reserve().is_some());
+    links.reserve().expect("a place").send(accepted);
+    let (link, _) = listener.accept().expect("a connection");
+    link.set_read_timeout(Some(LIMIT)).expect("an option");
+    link
+}
+
+/// The gateway would report a closed link as a write with an unknown result.
+#[test]
+fn a_command_that_is_blocked_on_a_link_is_refused_when_the_lease_expires() {
+    let (nodes, _) = crate::nodes::cluster(1);
+    let hub = &nodes[0].hub;
+    let mut link = link_to(&nodes[0]);
+    link.write_all(&encode(&["BLPOP", "jobs", "0"])).expect("a request");
+    let waiters = || hub.clients.blocked.waiters_on_keys(|_, _| true);
+    wait_until("the command is blocked", || !waiters().is_empty());
+    // The node has one worker, so this reply comes after the end of the link's batch.
+    nodes[0].connect(false).check("PING", "PONG");
+    hub.cluster.router.end_lease();
+    // The node's tasks do this when they notice the expiry.
+    waiters()[0].request_retry();
+    let refusal = encode_refusal(Refusal::ClusterDown);
+    let mut reply = vec![0; refusal.len()];
+    link.read_exact(&mut reply).expect("a reply");
+    assert_eq!(reply, refusal);
+}
+
+#[test]
 fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let (nodes, table) = crate::nodes::cluster(2);
     let of_first =
@@ -395,13 +449,7 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let slot = slot_of(key.as_bytes()).number();
     let mut without = SlotTable::clone(&table);
     migrate(&mut without, &[(slot, slot)], id(1));
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let accepted = open_link(listener.local_addr().expect("an address"), id(1)).expect("a link");
-    let links = &nodes[0].hub.cluster.gateway_links;
-    wait_until("the node accepts links", || links.reserve().is_some());
-    links.reserve().expect("a place").send(accepted);
-    let (mut link, _) = listener.accept().expect("a connection");
-    link.set_read_timeout(Some(LIMIT)).expect("an option");
+    let mut link = link_to(&nodes[0]);
     let mut check = |request: &[u8], expected: &[u8]| {
         let mut reply = vec![0; expected.len()];
         link.write_all(request).and_then(|()| link.read_exact(&mut reply)).expect("a reply");
