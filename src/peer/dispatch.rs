@@ -18,7 +18,8 @@ use crate::cluster::slot_table::{TableChange, TableVersion};
 use crate::hub::cluster::links::Link;
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::peer::control::{doubles, recovery};
-use crate::peer::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse, decode_table};
+use crate::peer::rpc::abridged::{self, ABRIDGED};
+use crate::peer::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::net::BoxFuture;
 use crate::peer::transport::peer_error::PeerError;
@@ -99,8 +100,8 @@ impl RequestHandler for RpcServer {
                 self.node.streams().receive_applied(from.process(), &request, payload);
             }
             RpcRequest::TableUpdate => {
-                if let Some(table) = decode_table(payload) {
-                    self.node.tables().install(Arc::new(table));
+                if let Some(table) = self.node.tables().decode(payload) {
+                    self.node.tables().install(table);
                 }
             }
             RpcRequest::GetReport => {
@@ -126,12 +127,12 @@ async fn handle_request(
     let from = process.id;
     let response = match request {
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
-        RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request).await,
-        RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
+        RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request, payload).await,
+        RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than, payload),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::GetReport => return reports::answer(node.hub()).await,
-        RpcRequest::ShareTable => decode_table(payload).map_or(RpcResponse::Malformed, |table| {
-            node.tables().install(Arc::new(table));
+        RpcRequest::ShareTable => node.tables().decode(payload).map_or(RpcResponse::Malformed, |table| {
+            node.tables().install(table);
             RpcResponse::Done
         }),
         RpcRequest::Propose(change) => propose(node, change).await,
@@ -174,17 +175,18 @@ async fn relay_or_grant_lease(
     node: &Arc<Node>,
     from: NodeId,
     request: LeaseRequest,
+    payload: &[u8],
 ) -> (RpcResponse, Vec<u8>) {
     let leader = node.consensus().status().borrow().leader;
     match leader {
         Some(leader) if leader != node.id() && from == request.id && leader != from => {
             let timeout = Duration::from_nanos(node.local().lease_ns() / 4);
-            match node.rpc().call(leader, &RpcRequest::RenewLease(request), &[], timeout).await {
+            match node.rpc().call(leader, &RpcRequest::RenewLease(request), payload, timeout).await {
                 Ok(reply) => (reply.response, reply.payload),
                 Err(_) => (RpcResponse::NotLeader(Some(leader)), Vec::new()),
             }
         }
-        _ => node.handle_lease_request(request).await,
+        _ => node.handle_lease_request(request, payload).await,
     }
 }
 
@@ -214,10 +216,10 @@ async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
     }
 }
 
-fn newer_table(node: &Arc<Node>, version: TableVersion) -> (RpcResponse, Vec<u8>) {
+fn newer_table(node: &Arc<Node>, version: TableVersion, payload: &[u8]) -> (RpcResponse, Vec<u8>) {
     let table = node.ownership().table();
-    match postcard::to_allocvec(&*table) {
-        Ok(encoded) if table.full_version() > version => (RpcResponse::Table, encoded),
-        _ => (RpcResponse::Done, Vec::new()),
+    if table.full_version() <= version {
+        return (RpcResponse::Done, Vec::new());
     }
+    (RpcResponse::Table, abridged::encode(&table, (payload == ABRIDGED).then_some(version)))
 }

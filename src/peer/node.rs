@@ -24,6 +24,7 @@ use crate::peer::local_member::LocalMember;
 use crate::peer::raft::Consensus;
 use crate::peer::replication::receiver::ReplicaReceiver;
 use crate::peer::replication::streams::ReplicaStreams;
+use crate::peer::rpc::abridged::{self, ABRIDGED};
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::{LeaseRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
@@ -219,7 +220,11 @@ impl Node {
 
     /// Grants or refuses a lease. Returns the payload of the response as well. A leader that knows a later
     /// generation than the requester, or the reverse, grants nothing.
-    pub async fn handle_lease_request(&self, request: LeaseRequest) -> (RpcResponse, Vec<u8>) {
+    pub async fn handle_lease_request(
+        &self,
+        request: LeaseRequest,
+        payload: &[u8],
+    ) -> (RpcResponse, Vec<u8>) {
         let (mut response, mut table) = self.lease_grantor.grant(request).await;
         let newest = self.ownership.table();
         if newest.generation > request.table_version.generation {
@@ -230,7 +235,7 @@ impl Node {
             response = RpcResponse::NotLeader(None);
             table = None;
         }
-        let encoded = table.and_then(|table| postcard::to_allocvec(&*table).ok());
-        (response, encoded.unwrap_or_default())
+        let known = (payload == ABRIDGED).then_some(request.table_version);
+        (response, table.map(|table| abridged::encode(&table, known)).unwrap_or_default())
     }
 }

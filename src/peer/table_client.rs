@@ -15,8 +15,9 @@ use crate::cluster::slot_table::{ChangeError, SlotTable, TableChange, TableVersi
 use crate::peer::gossip::membership::Gossip;
 use crate::peer::leader_hint::LeaderHint;
 use crate::peer::raft::{Consensus, ProposeError};
+use crate::peer::rpc::abridged::{self, ABRIDGED};
 use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse, decode_table};
+use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
 
 /// Time limit for finding the leader.
@@ -139,13 +140,21 @@ impl TableClient {
     /// it with their next lease.
     pub async fn share(&self) {
         let table = self.ownership.table();
-        let encoded: Arc<[u8]> = postcard::to_allocvec(&*table).unwrap_or_default().into();
+        let encoded: Arc<[u8]> = abridged::encode(&table, Some(table.full_version())).into();
         let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         let mut requests = JoinSet::new();
         for id in table.present().map(|member| member.id).filter(|id| *id != self.own_id) {
             let rpc = Arc::clone(&self.rpc);
             let encoded = Arc::clone(&encoded);
-            requests.spawn(async move { drop(rpc.call(id, &RpcRequest::ShareTable, &encoded, limit).await) });
+            let table = Arc::clone(&table);
+            requests.spawn(async move {
+                let reply = rpc.call(id, &RpcRequest::ShareTable, &encoded, limit).await;
+                // The member lacks some of the settings.
+                if reply.is_ok_and(|reply| reply.response == RpcResponse::Malformed) {
+                    let whole = abridged::encode(&table, None);
+                    drop(rpc.call(id, &RpcRequest::ShareTable, &whole, limit).await);
+                }
+            });
         }
         requests.join_all().await;
     }
@@ -161,15 +170,20 @@ impl TableClient {
     /// Asks a node for a table later than `version`, and installs it.
     pub async fn fetch(&self, from: NodeId, version: TableVersion) {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-        match self.rpc.call(from, &RpcRequest::FetchTable { newer_than: version }, &[], timeout).await {
+        match self.rpc.call(from, &RpcRequest::FetchTable { newer_than: version }, ABRIDGED, timeout).await {
             Ok(reply) if reply.response == RpcResponse::Table => {
-                if let Some(table) = decode_table(&reply.payload) {
-                    self.install(Arc::new(table));
+                if let Some(table) = self.decode(&reply.payload) {
+                    self.install(table);
                 }
             }
             Ok(_) => {}
             Err(error) => tracing::debug!("cannot fetch a newer slot table: {error}"),
         }
+    }
+
+    /// Decodes a table from another node. An [abridged] one is completed from the table of this node.
+    pub fn decode(&self, payload: &[u8]) -> Option<Arc<SlotTable>> {
+        abridged::decode(payload, &self.ownership.table()).map(Arc::new)
     }
 
     /// Installs a table if it is later than the current one.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, SlotTable};
 
-/// Names and values of all kinds. Each version of the table carries them to each node, in one message. The
+/// Names and values of all kinds. A new node receives them with its first table, in one message. The
 /// commands divide this room among the kinds.
 pub const SETTINGS_MAX_BYTES: usize = 640 * 1024;
 

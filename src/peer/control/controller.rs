@@ -16,6 +16,7 @@ use crate::peer::control::recovery;
 use crate::peer::lease::grantor;
 use crate::peer::node::Node;
 use crate::peer::raft::{RaftStatus, ReconfigureOutcome};
+use crate::peer::rpc::abridged;
 use crate::peer::rpc::message::RpcRequest;
 use crate::peer::tick::{self, TICK_MS};
 
@@ -88,6 +89,7 @@ pub async fn broadcast_table(node: Arc<Node>) {
     let mut agreed = node.consensus().table();
     let mut draining = Vec::new();
     let mut departed = Vec::new();
+    let mut last_version = None;
     loop {
         let table = Arc::clone(&agreed.borrow_and_update());
         node.tables().install(Arc::clone(&table));
@@ -95,9 +97,9 @@ pub async fn broadcast_table(node: Arc<Node>) {
         departed.retain(|(id, until_ms)| table.member(*id).is_none() && node.now_ms() < *until_ms);
         let is_draining = |member: &&Member| member.state == MembershipState::Draining;
         draining.extend(table.members.iter().filter(is_draining).map(|member| member.id));
-        if node.consensus().status().borrow().is_leader
-            && let Ok(encoded) = postcard::to_allocvec(&*table)
-        {
+        let known = last_version.replace(table.full_version());
+        if node.consensus().status().borrow().is_leader {
+            let encoded = abridged::encode(&table, known);
             // A member that has stopped still redirects clients.
             let members = table.members.iter().filter(|member| member.is_present() || member.is_awaited());
             let members = members.map(|member| member.id);

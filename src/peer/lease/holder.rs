@@ -19,7 +19,8 @@ use tokio::time::timeout;
 use crate::command::new_settings;
 use crate::hub::cluster::counters::increment;
 use crate::peer::node::Node;
-use crate::peer::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, decode_table, voters_digest};
+use crate::peer::rpc::abridged::ABRIDGED;
+use crate::peer::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, voters_digest};
 use crate::peer::tick;
 
 /// Maximum number of slot tables installed during one attempt.
@@ -107,7 +108,7 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
         let Ok(Some((response, payload))) = timeout(lease, send_request(&node, request, path)).await else {
             return false;
         };
-        let newer_table = decode_table(&payload).map(Arc::new);
+        let newer_table = tables.decode(&payload);
         match response {
             RpcResponse::LeaseGranted { lease_ns, table_version, voters } => {
                 if let Some(voters) = voters {
@@ -152,13 +153,13 @@ async fn send_request(
     let tables = node.tables();
     let leader = tables.probable_leader()?;
     if leader == node.id() {
-        return Some(node.handle_lease_request(request).await);
+        return Some(node.handle_lease_request(request, ABRIDGED).await);
     }
     let timeout = Duration::from_nanos(node.local().lease_ns());
     let message = RpcRequest::RenewLease(request);
     let direct = match path {
-        RenewalPath::Direct => Some(node.rpc().call(leader, &message, &[], timeout).await),
-        RenewalPath::Bulk => Some(node.rpc().call_bulk(leader, &message, &[], timeout).await),
+        RenewalPath::Direct => Some(node.rpc().call(leader, &message, ABRIDGED, timeout).await),
+        RenewalPath::Bulk => Some(node.rpc().call_bulk(leader, &message, ABRIDGED, timeout).await),
         RenewalPath::Relayed => None,
     };
     let reply = match direct {
@@ -169,7 +170,7 @@ async fn send_request(
                 tables.leader_hint().set_leader(leader, None);
             }
             let relay = tables.next_relay(leader)?;
-            let reply = node.rpc().call(relay, &message, &[], timeout).await.ok()?;
+            let reply = node.rpc().call(relay, &message, ABRIDGED, timeout).await.ok()?;
             if matches!(reply.response, RpcResponse::LeaseGranted { .. }) {
                 tables.leader_hint().set_relay(relay);
             }
