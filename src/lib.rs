@@ -111,6 +111,7 @@
 //! - whether a node may drain, restart or stop now: `cluster/forecast`
 //! - the copies of a stopped node: `cluster/slot_table/stopped.rs` keeps them, `peer/replication/in_sync.rs` removes them
 //! - a second process with the id of a node: `peer/control/doubles.rs`
+//! - two running nodes cannot reach each other: `peer/links.rs` reports it, `cluster/slot_table/links.rs` decides
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
 //! # Glossary

@@ -64,7 +64,7 @@ fn overview_source(hub: &Arc<Hub>) -> OverviewSource {
 ///
 /// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready before it has received its share of the
 /// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys, the voters and
-/// the replicas of all slots.
+/// the replicas of all slots. A gateway is not ready either while a broken link keeps it from serving all slots.
 pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     if hub.shutdown_signal.requested().is_some() {
         return Err(NotReady("stopping".to_owned()));
@@ -78,6 +78,7 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     }
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
+        (NodeState::Serving, _) if hub.cluster.is_gateway_cut_off() => Err(NotReady(hub.health().reason)),
         (NodeState::Serving, _) => {
             vitals.awaited.map_or(Ok(()), |awaited| Err(NotReady(awaited.to_string())))
         }
@@ -248,6 +249,12 @@ fn cluster(hub: &Hub) -> ClusterSample {
         members: view.table.members.len() as u64,
         members_down: (view.table.members.len() - view.table.present().count()) as u64,
         down_names: down_names(&view.table, &vitals),
+        broken_links: view
+            .table
+            .broken_links()
+            .iter()
+            .map(|link| [link.from.name.clone(), link.to.name.clone()])
+            .collect(),
         members_alive: reachable_member_count(&view.table, &vitals) as u64,
         serving: left_ns > 0,
         is_leader: vitals.leader == Some(vitals.node_id),

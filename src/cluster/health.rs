@@ -7,6 +7,7 @@ use super::forecast::missing_voters;
 use super::id::NodeId;
 use crate::base::text::{counted, counted_with_verb};
 use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::links::BrokenLink;
 use crate::cluster::slot_table::{Member, SlotTable};
 
 /// Members that a reason names. It gives the number of the others.
@@ -123,9 +124,9 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
     if unserved.is_empty() {
         return None;
     }
-    match names(seen, |member| !is_up(seen, member) && table.owned_ranges(member.id).next().is_some()) {
-        Some(names) => down(
-            format!("{} not served, because {names} went down", with_verb(&unserved, "is", "are")),
+    match failures(seen, |member| !is_up(seen, member) && table.owned_ranges(member.id).next().is_some()) {
+        Some(failures) => down(
+            format!("{} not served, because {failures}", with_verb(&unserved, "is", "are")),
             "start the node, or wait: replicas take over in seconds, and other slots start empty after the grace period".to_owned(),
         ),
         None => down(format!("{} no owner", with_verb(&unserved, "has", "have")), "start a node whose cluster-weight is not 0".to_owned()),
@@ -142,7 +143,7 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     if let Some(first) = table.members.iter().find(|member| has_failed(member)) {
         let drain = format!("larder cluster drain {}", first.name);
         return degraded(
-            format!("{count}; {} went down", names(seen, has_failed)?),
+            format!("{count}; {}", failures(seen, has_failed)?),
             &format!("start the node or a new one; to shrink the cluster instead, run `{drain}`"),
         );
     }
@@ -169,6 +170,58 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     )
 }
 
+/// The verdict of the node `own` on the broken links, if there are any. It is `down` while a gateway fails for some
+/// slots, except that a node which has stepped aside counts only in its own verdict.
+pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
+    let links = table.broken_links();
+    let mut phrases = Vec::new();
+    let mut ports = Vec::new();
+    for BrokenLink { from, to, .. } in &links {
+        if !table.is_link_broken(to.id, from.id) {
+            phrases.push(format!("{} cannot reach {}", from.name, to.name));
+        } else if (&from.name, from.id) < (&to.name, to.id) {
+            phrases.push(format!("{} and {} cannot reach each other", from.name, to.name));
+        }
+        ports.push(format!("{} ({})", to.name, to.peer_address));
+    }
+    let reason = listed(phrases, ", ")?;
+    let next_step =
+        format!("open the cluster-port of {} to all nodes, or repair the network", listed(ports, " and ")?);
+    let counts =
+        |member: &&Member| (member.weight > 0 || member.id == own) && table.is_gateway_cut_off(member.id);
+    let failing: Vec<&Member> = links.iter().map(|link| link.from).filter(counts).collect();
+    let slots =
+        failing.iter().fold(SlotSet::default(), |all, from| all.union(&table.slots_cut_off_from(from.id)));
+    Some(match listed(failing.iter().map(|member| member.name.clone()).collect(), " and ") {
+        Some(names) => {
+            let reason =
+                format!("{reason}; {} not served at the gateway of {names}", with_verb(&slots, "is", "are"));
+            Health::new(Verdict::Down, reason, next_step)
+        }
+        None => Health::new(Verdict::Degraded, reason, next_step),
+    })
+}
+
+/// The first of these texts in alphabetical order, each once, and the number of the others; `None` if there are none.
+fn listed(mut texts: Vec<String>, separator: &str) -> Option<String> {
+    texts.sort();
+    texts.dedup();
+    if texts.len() > NAMED_MAX {
+        let others = texts.split_off(NAMED_MAX);
+        texts.push(format!("{} more", others.len()));
+    }
+    (!texts.is_empty()).then(|| texts.join(separator))
+}
+
+/// A sentence on the selected members, which are not up. One that the table lists as present may run behind a broken link.
+fn failures(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
+    let absent = names(seen, |member| is_selected(member) && !member.is_present());
+    let silent = names(seen, |member| is_selected(member) && member.is_present());
+    let absent = absent.map(|names| format!("{names} went down"));
+    let silent = silent.map(|names| format!("{names} stopped answering"));
+    listed(absent.into_iter().chain(silent).collect(), ", ")
+}
+
 /// The begin of a sentence on these slots, as in `5 slots and database 1 are`.
 pub(super) fn with_verb(slots: &SlotSet, singular: &str, plural: &str) -> String {
     let hash_slots = slots.hash_part().len();
@@ -184,12 +237,8 @@ fn is_up(seen: &Observations<'_>, member: &Member) -> bool {
 
 /// The names of the selected members; `None` if there are none.
 fn names(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
-    let selected: Vec<&Member> = seen.table.members.iter().filter(|member| is_selected(member)).collect();
-    let mut names: Vec<String> = selected.iter().take(NAMED_MAX).map(|member| member.name.clone()).collect();
-    if selected.len() > NAMED_MAX {
-        names.push(format!("{} more", selected.len() - NAMED_MAX));
-    }
-    (!names.is_empty()).then(|| names.join(" and "))
+    let selected = seen.table.members.iter().filter(|member| is_selected(member));
+    listed(selected.map(|member| member.name.clone()).collect(), " and ")
 }
 
 #[cfg(test)]

@@ -166,7 +166,8 @@ impl Needs {
 
 /// The slots that a primary can hand over now, by their next owner.
 ///
-/// A slot goes to its target when that is in sync. A primary that is about to stop takes any in-sync replica.
+/// A slot goes to its target when that is in sync. A primary that is about to stop takes any in-sync replica, and so does
+/// one without weight that cannot reach the target.
 /// [Newcomers](crate::cluster::owner_ages::OwnerAges::newcomers) get a single slot from one of the other primaries, and their
 /// share when clients know them. Databases need not wait for that, because only gateways use them.
 pub fn hand_overs(
@@ -182,7 +183,9 @@ pub fn hand_overs(
     for range in table.owned_ranges(primary.id) {
         let target = table.members.get(usize::from(range.target)).map(|target| target.id);
         let replicas = table.in_sync(range.start).filter(|replica| replica.accepts_slots());
-        let fit = replicas.filter(|replica| !primary.is_active() || Some(replica.id) == target);
+        // A slot never returns to a primary without weight, so its detour ends.
+        let is_detour = primary.weight == 0 && target.is_some_and(|to| table.is_link_broken(primary.id, to));
+        let fit = replicas.filter(|replica| !primary.is_active() || is_detour || Some(replica.id) == target);
         let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else { continue };
         let is_limited = primary.is_active() && !range.is_database() && newcomers.contains(&successor.id);
         if !is_limited {

@@ -34,14 +34,26 @@ impl Hub {
             (state, "") => Some(state.name()),
             (_, reason) => Some(reason),
         };
-        let unreachable = status.unreachable(&view.table);
-        health::assess(&Observations {
+        let mut unreachable = status.unreachable(&view.table);
+        // The ends of a broken link are known to run, although this node may not hear them.
+        let links = view.table.broken_links();
+        unreachable.retain(|id| missing_lease.is_some() || !links.iter().any(|link| link.has_end(*id)));
+        let whole = health::assess(&Observations {
             table: &view.table,
             voters: &status.voters,
             unreachable: &unreachable,
             unable_to_vote: &status.unable_to_vote,
             missing_lease,
-        })
+        });
+        match health::assess_links(&view.table, status.node_id) {
+            // A broken link is the cause of lesser problems, such as missing replicas.
+            Some(broken) if whole.verdict != Verdict::Down => {
+                let at_fault = view.table.members_at_fault();
+                let lost_votes = at_fault.iter().filter(|id| status.voters.contains(id)).count();
+                Health { survivable_failures: whole.survivable_failures.saturating_sub(lost_votes), ..broken }
+            }
+            _ => whole,
+        }
     }
 
     /// A problem that only this process knows of. The reason calls it `subject`. It may be public, so it has no path.

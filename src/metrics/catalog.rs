@@ -178,6 +178,9 @@ catalog! {
     CLUSTER_NODE_DOWN = Gauge "larder_cluster_node_down" ["node"]
         "1 for the name of each member that is down or unreachable from this node, until it returns, is replaced or is \
          drained. Other members have no series.";
+    CLUSTER_LINK_BROKEN = Gauge "larder_cluster_link_broken" ["from", "to"]
+        "1 for the names of two running members if the first cannot reach the cluster-port of the second. Other links \
+         have no series.";
     CLUSTER_MEMBERS_ALIVE = Gauge "larder_cluster_members_alive" []
         "Nodes that gossip reports as alive, including this one.";
     CLUSTER_LEASE_HELD = Gauge "larder_cluster_lease_held" []

@@ -186,6 +186,8 @@ pub struct ClusterSample {
     pub members_down: u64,
     /// Names of the members that are absent or unreachable. Two nodes with one name must not give two series.
     pub down_names: BTreeSet<String>,
+    /// Names of a member, and of another one that it cannot reach.
+    pub broken_links: BTreeSet<[String; 2]>,
     /// Nodes that gossip reports as alive, including this one.
     pub members_alive: u64,
     /// Whether the node holds a lease and serves its slots.
@@ -458,6 +460,10 @@ fn append_names(page: &mut TextPage, sample: &MetricsSample) {
         page.family(&catalog::CLUSTER_NODE_DOWN);
         for name in &cluster.down_names {
             page.number(&catalog::CLUSTER_NODE_DOWN, &[name], 1.0);
+        }
+        page.family(&catalog::CLUSTER_LINK_BROKEN);
+        for [from, to] in &cluster.broken_links {
+            page.number(&catalog::CLUSTER_LINK_BROKEN, &[from, to], 1.0);
         }
     }
 }

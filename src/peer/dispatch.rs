@@ -153,10 +153,13 @@ async fn handle_request(
         | RpcRequest::KeyChecksums { .. }
         | RpcRequest::CopyRecords { .. }
         | RpcRequest::CompleteCopy { .. } => answer_primary(node, process, &request, payload).await,
-        RpcRequest::Bootstrap(_)
-        | RpcRequest::Publish { .. }
-        | RpcRequest::Blocks { .. }
-        | RpcRequest::Applied { .. } => RpcResponse::Malformed,
+        RpcRequest::Blocks { .. } => {
+            let applied = node.receiver().next_response(process).await;
+            return (RpcResponse::Done, applied.unwrap_or_default());
+        }
+        RpcRequest::Bootstrap(_) | RpcRequest::Publish { .. } | RpcRequest::Applied { .. } => {
+            RpcResponse::Malformed
+        }
     };
     (response, Vec::new())
 }

@@ -13,7 +13,7 @@ use crate::hub::cluster::NodeState;
 use crate::hub::events::key_estimates::KeyEstimates;
 use crate::hub::events::losses::LossWatch;
 use crate::hub::events::slots::SlotWatch;
-use crate::hub::events::{Event, EventKind, members};
+use crate::hub::events::{Event, EventKind, links, members};
 use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::node::Node;
 use crate::peer::tick;
@@ -110,6 +110,7 @@ fn changes(
         |table: &SlotTable| table.member(node.id()).is_some_and(|own| own.process() == node.process());
     let mut events = members::changes(before, table, now_ms);
     if lists_this_process(before) {
+        events.extend(links::changes(before, table, now_ms));
         events.extend(slots.change(before, table, keys, now_ms));
         return events;
     }

@@ -25,6 +25,7 @@
 //! - `pubsub`, `pubsub_state`: send published messages to other nodes, and receive theirs
 //! - `reports`: fetches the reports of other nodes for the overview
 //! - `witnesses`: asks the members whether the answer of a replica may go to a client
+//! - `links`: finds the members that this node cannot reach, and reports them
 //! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
 //! - `tick`: the common tick of the periodic tasks
@@ -37,6 +38,7 @@ mod events;
 pub mod gossip;
 pub mod leader_hint;
 pub mod lease;
+mod links;
 pub mod local_member;
 pub mod node;
 pub mod pubsub;

@@ -37,7 +37,12 @@ async fn fetch(node: &Node, from: NodeId) -> Option<Arc<Report>> {
 /// Answers [`RpcRequest::GetReport`].
 pub(super) async fn answer(hub: &Hub) -> (RpcResponse, Vec<u8>) {
     match timeout(REPORT_TIMEOUT, hub.own_report()).await {
-        Ok(report) => (RpcResponse::Done, report.encode()),
+        Ok(report) => {
+            // Each node takes the events of links from the slot table, and an earlier release could not decode them.
+            let mut report = Report::clone(&report);
+            report.events.retain(|event| !event.kind.is_about_link());
+            (RpcResponse::Done, report.encode())
+        }
         Err(_) => (RpcResponse::Refused("the report is not ready".to_owned()), Vec::new()),
     }
 }

@@ -34,6 +34,7 @@ use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
 use crate::peer::lease::grantor::LeaseGrantor;
 use crate::peer::lease::{expiry, holder};
+use crate::peer::links;
 use crate::peer::pubsub;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::node_identity;
@@ -292,6 +293,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
     tokio::spawn(reconnect::run(Arc::clone(node)));
+    tokio::spawn(links::watch(Arc::clone(node)));
     tokio::spawn(recovery::fence_old_generation(node.consensus().clone(), Arc::clone(&ownership)));
     tokio::spawn(holder::renew_forever(Arc::clone(node)));
     tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), node.process()));

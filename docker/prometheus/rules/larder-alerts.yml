@@ -21,9 +21,25 @@ groups:
             The name in dns_sd_configs has no addresses, or the job's name does not begin with larder. Look up the name
             from where Prometheus runs, and check that a container of the cluster runs.
 
+      - alert: LarderLinkBroken
+        # A node without a lease may have outdated reports.
+        expr: group by (job) (larder_cluster_link_broken and on (job, instance) larder_cluster_lease_held == 1)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node cannot reach another one, although both run.
+          description: >-
+            Open cluster-port between all nodes, in both directions, or repair the network. Until then, one node gives
+            its slots to the others, and a gateway that cannot serve all keys is not ready. Broken links:
+            {{- range printf `group by (from, to) (larder_cluster_link_broken{job="%s"})`
+            $labels.job | query | sortByLabel "from" }} {{ .Labels.from }}->{{ .Labels.to }}{{ end }}.
+
       - alert: LarderHealthDown
         # A node that is starting or cut off says "down" while the others serve; LarderNotReady reports that.
-        expr: min by (job) (larder_health{verdict="down"}) == 1
+        expr: >-
+          min by (job) (larder_health{verdict="down"}) == 1
+          unless on (job) ALERTS{alertname="LarderLinkBroken", alertstate="firing"}
         for: 1m
         labels:
           severity: critical
@@ -54,7 +70,7 @@ groups:
         expr: >-
           (larder_ready == 0)
           * on (job, instance) group_left (node) instance:larder_node:info
-          unless on (job) ALERTS{alertname="LarderHealthDown", alertstate="firing"}
+          unless on (job) ALERTS{alertname=~"LarderLinkBroken|LarderHealthDown", alertstate="firing"}
         for: 5m
         labels:
           severity: critical
@@ -104,8 +120,8 @@ groups:
         annotations:
           summary: Clients keep getting CLUSTERDOWN or errors of the gateway, although no node is down.
           description: >-
-            {{ $value | humanize }} commands fail each second. Usually two nodes cannot reach each other: compare
-            `larder cluster status` of several nodes, and check that cluster-port is open in both directions. Nodes that
+            {{ $value | humanize }} commands fail each second. A link that keeps failing for some seconds can cause that:
+            read `larder events`, and check the network between the nodes. Nodes that
             return the errors:
             {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) instance:larder_failed_commands:rate2m`
             $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.

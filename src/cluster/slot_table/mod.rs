@@ -17,6 +17,7 @@
 mod databases;
 mod entries;
 pub mod in_sync;
+pub mod links;
 mod member;
 mod membership;
 mod placed;

@@ -3,11 +3,13 @@
 //! Every node computes the plan from the slot table, and follows it for its own slots. A slot reaches a new owner in
 //! three steps: its target becomes a replica, the primary hands the slot over, and a surplus replica leaves. So the slot
 //! never has too few copies. The plan counts on members that restart, so their copies are not replaced.
+//! It avoids [broken links](super::links).
 //! The copy of a stopped member stands in for no replica. It stays in sync until another member needs its place.
 
 use std::collections::BTreeMap;
 
 use super::in_sync::{NO_REPLICAS, ReplicaChange};
+use super::links::BrokenLink;
 use super::{Member, MembershipState, SlotRange, SlotTable};
 use crate::base::limits::REPLICAS_MAX;
 use crate::base::slot::{SLOT_COUNT, Slot};
@@ -24,6 +26,7 @@ type Replicas = [u16; REPLICAS_MAX];
 pub struct ReplicaPlan<'a> {
     table: &'a SlotTable,
     wanted: Vec<Replicas>,
+    broken_links: Vec<BrokenLink<'a>>,
 }
 
 impl SlotTable {
@@ -64,7 +67,39 @@ impl SlotTable {
         for slot in misplaced {
             wanted[slot] = replaced(wanted[slot], owners[slot], targets[slot]);
         }
-        ReplicaPlan { table: self, wanted }
+        let broken_links = self.broken_links();
+        if !broken_links.is_empty() {
+            for range in &self.ranges {
+                for replicas in &mut wanted[range.numbers()] {
+                    *replicas = self.with_detours(&broken_links, range, *replicas);
+                }
+            }
+        }
+        ReplicaPlan { table: self, wanted, broken_links }
+    }
+
+    /// Replaces the replicas that the owner of a range cannot reach by members that it can reach, as far as there are any.
+    fn with_detours(&self, links: &[BrokenLink<'_>], range: &SlotRange, mut replicas: Replicas) -> Replicas {
+        let Some(owner) = self.members.get(usize::from(range.owner)) else { return replicas };
+        let is_cut = |to: &Member| links.iter().any(|link| link.from.id == owner.id && link.to.id == to.id);
+        for place in 0..REPLICAS_MAX {
+            let planned = replicas[place];
+            if !self.members.get(usize::from(planned)).is_some_and(is_cut) {
+                continue;
+            }
+            let member = |index: &u16| &self.members[usize::from(*index)];
+            let is_possible = |index: &u16| {
+                *index != range.owner
+                    && !replicas.contains(index)
+                    && member(index).accepts_slots()
+                    && !is_cut(member(index))
+            };
+            let rank = |index: &u16| (member(index).zone == owner.zone, !range.in_sync.contains(index));
+            let others = (planned + 1..self.members.len() as u16).chain(0..planned);
+            replicas[place] = others.filter(is_possible).min_by_key(rank).unwrap_or(NO_OWNER);
+        }
+        replicas.sort_unstable();
+        replicas
     }
 
     /// A range without its absent in-sync members, if it is served.
@@ -136,7 +171,8 @@ impl ReplicaPlan<'_> {
         match self.table.members[usize::from(range.owner)].state {
             MembershipState::Active => planned,
             MembershipState::Draining if range.target != range.owner && !has_successor() => {
-                replaced(range.in_sync, range.target, range.target)
+                let with_target = replaced(range.in_sync, range.target, range.target);
+                self.table.with_detours(&self.broken_links, range, with_target)
             }
             MembershipState::Draining | MembershipState::Restarting => range.in_sync,
         }

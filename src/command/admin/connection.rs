@@ -280,6 +280,9 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     // Load balancers in front of gateways must avoid a node that cannot serve, as they avoid a replica with outdated
     // data in Redis. The client port still answers, because clients of the cluster and liveness probes rely on it.
+    if cx.session.via_gateway() && cx.hub.cluster.is_gateway_cut_off() {
+        return Err(Error::ClusterDown);
+    }
     if cx.session.via_gateway() && cx.worker.is_cluster_member && !cx.worker.has_lease {
         // Many applications send PING on each new connection, and an election must not fail them.
         if !cx.data.keeps_locks {

@@ -50,12 +50,18 @@ pub struct GatewayLinks {
     dial_sender: mpsc::Sender<DialRequest>,
     dial_receiver: Mutex<Option<mpsc::Receiver<DialRequest>>>,
     accepted: Mutex<Option<mpsc::Sender<Link>>>,
+    unreachable: Mutex<Vec<SocketAddr>>,
 }
 
 impl Default for GatewayLinks {
     fn default() -> Self {
         let (dial_sender, dial_receiver) = mpsc::channel(HANDOFF_MAX);
-        Self { dial_sender, dial_receiver: Mutex::new(Some(dial_receiver)), accepted: Mutex::default() }
+        Self {
+            dial_sender,
+            dial_receiver: Mutex::new(Some(dial_receiver)),
+            accepted: Mutex::default(),
+            unreachable: Mutex::default(),
+        }
     }
 }
 
@@ -71,6 +77,16 @@ impl GatewayLinks {
             .await
             .map_err(|_| io::ErrorKind::NotConnected)?;
         link.await.map_err(|_| io::ErrorKind::NotConnected)?
+    }
+
+    /// Sets the peer addresses that have refused or ignored all connections for longer than a failover takes.
+    pub fn set_unreachable(&self, addresses: Vec<SocketAddr>) {
+        *self.unreachable.lock() = addresses;
+    }
+
+    /// Whether this is one of those addresses. A silent link to it does not wait for a slow script, but is broken.
+    pub fn is_unreachable(&self, address: SocketAddr) -> bool {
+        self.unreachable.lock().contains(&address)
     }
 
     /// The receiver of the requests for links; `None` after the first call.

@@ -300,6 +300,12 @@ impl ClusterHandle {
         Arc::clone(&self.status.read())
     }
 
+    /// Whether this node has a gateway that cannot serve all slots, because its link to a running owner is broken.
+    pub fn is_gateway_cut_off(&self) -> bool {
+        let view = self.router.view();
+        view.table.is_gateway_cut_off(view.node_id)
+    }
+
     /// Replaces the status of this node.
     pub fn set_status(&self, status: NodeStatus) {
         *self.status.write() = Arc::new(status);

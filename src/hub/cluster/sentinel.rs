@@ -59,11 +59,13 @@ impl Hub {
 }
 
 /// The member with a gateway that has been present for the longest time, so a node that joins or returns causes no switch.
-/// A member that is about to stop is the last choice.
+/// A member that is about to stop, or that cannot reach all slots, is the last choice.
 fn choose_master(table: &SlotTable) -> Option<&Member> {
     let is_candidate = |member: &&Member| member.is_present() && member.client_address.gateway_port != 0;
     let candidates = table.members.iter().filter(is_candidate);
-    candidates.min_by_key(|member| (!member.is_active(), member.joined_at, member.id))
+    candidates.min_by_key(|member| {
+        (table.is_gateway_cut_off(member.id), !member.is_active(), member.joined_at, member.id)
+    })
 }
 
 /// Host and port as a switch has them, with a space between.

@@ -39,6 +39,9 @@ pub enum EventKind {
     /// The server has begun or ceased to evict keys soon after their write.
     EvictingYoungKeys,
     ClientCutOff,
+    /// A node cannot reach another one that runs.
+    LinkBroken,
+    LinkRestored,
 }
 
 impl EventKind {
@@ -54,7 +57,12 @@ impl EventKind {
                 | Self::Changed
                 | Self::EvictingYoungKeys
                 | Self::ClientCutOff
-        )
+        ) || self.is_about_link()
+    }
+
+    /// Whether it is [`Self::LinkBroken`] or [`Self::LinkRestored`].
+    pub fn is_about_link(self) -> bool {
+        matches!(self, Self::LinkBroken | Self::LinkRestored)
     }
 }
 

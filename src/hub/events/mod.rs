@@ -8,6 +8,7 @@
 //! - [`action`]: flushes, purges, changed settings, and clients that were cut off; the limit for floods of these
 //! - `young_keys`: notices that keys are evicted soon after their write
 //! - [`members`]: nodes that join, leave, fail or return
+//! - [`links`]: links between nodes that break or work again
 //! - [`slots`]: the progress of rebalances
 //! - [`losses`]: slots that lose their keys
 //! - [`key_estimates`]: the numbers of keys in the events about slots
@@ -15,6 +16,7 @@
 pub mod action;
 mod event;
 pub mod key_estimates;
+pub mod links;
 mod log;
 pub mod losses;
 pub mod members;

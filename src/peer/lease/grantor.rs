@@ -16,12 +16,16 @@
 //! For the same reason the leader does not count its own pauses. Before it declares a member dead, it answers
 //! the requests that arrived during a pause (R12).
 //!
+//! A leader that receives no request at all, although a quorum confirms it, is the one at fault: its port is closed. It
+//! resigns instead of declaring all others dead.
+//!
 //! Without a confirmation for the length of a lease, the leadership becomes inactive. An operator may have
 //! recovered the cluster without its voters, which would still confirm each other. It becomes active again
 //! after [`is_newest_generation`](crate::peer::control::recovery::is_newest_generation) has ruled that out.
 
 use std::iter::from_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -60,6 +64,8 @@ pub struct LeaseGrantor {
     lease_ns: u64,
     leadership: Mutex<Option<Leadership>>,
     confirmation_requests: mpsc::Sender<oneshot::Sender<bool>>,
+    /// Arrival of the last request of another node.
+    heard_ns: AtomicU64,
 }
 
 /// Identifies a leadership. A term alone does not, because each generation has a Raft group of its own.
@@ -115,6 +121,7 @@ impl LeaseGrantor {
             lease_ns,
             leadership: Mutex::default(),
             confirmation_requests: requests_sender,
+            heard_ns: AtomicU64::new(0),
         });
         tokio::spawn(measure_pauses(Arc::clone(&grantor)));
         grantor
@@ -190,6 +197,12 @@ impl LeaseGrantor {
             return Vec::new();
         }
         yield_now().await;
+        let voters = self.consensus.status().borrow().voters.clone();
+        if voters.len() > 1 && self.hears_no_requests(table) {
+            // The next round repeats it if it fails.
+            let _ = self.consensus.resign(&voters).await;
+            return Vec::new();
+        }
         let leadership = generation_and_term(&self.consensus);
         let mut current = self.leadership.lock();
         let Some(current) = current.as_mut().filter(|current| current.generation_and_term == leadership)
@@ -203,9 +216,18 @@ impl LeaseGrantor {
         }
     }
 
+    /// Whether all other nodes have missed two renewals.
+    fn hears_no_requests(&self, table: &SlotTable) -> bool {
+        let longest_ns = table.present().map(Member::lease_ns).fold(self.lease_ns, u64::max);
+        self.clock.boot_ns() > self.heard_ns.load(Ordering::Relaxed) + longest_ns / 2
+    }
+
     /// Grants or refuses a lease. The response includes the current table if the requester has another one.
     pub async fn grant(&self, request: LeaseRequest) -> (RpcResponse, Option<Arc<SlotTable>>) {
         let requested_ns = self.clock.boot_ns();
+        if self.consensus.status().borrow().leader != Some(request.id) {
+            self.heard_ns.store(requested_ns, Ordering::Relaxed);
+        }
         if !self.request_confirmation().await {
             return (RpcResponse::NotLeader(self.consensus.status().borrow().leader), None);
         }

@@ -17,9 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::id::NodeProcess;
 use crate::peer::node::Node;
+use crate::peer::replication::receiver::RESPONSE_WAIT_MS;
 use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
 use crate::peer::replication::streams::UnsealedShards;
-use crate::peer::rpc::message::RpcResponse;
+use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
 use crate::peer::tick::{self, TICK_MS};
 use crate::peer::transport::threads::run_on;
@@ -104,10 +105,30 @@ pub async fn send_changes(node: Arc<Node>, to: NodeProcess) {
             sleep(Duration::from_millis(RETRY_MS)).await;
             continue;
         }
-        run_on(node.threads().sealing(), send_messages(Arc::clone(&node), to, Arc::clone(&wake))).await;
+        let sending = send_messages(Arc::clone(&node), to, Arc::clone(&wake));
+        tokio::select! {
+            biased;
+            () = run_on(node.threads().sealing(), sending) => {}
+            () = fetch_responses(&node, to) => {}
+        }
         // A replica may refuse each stream.
         if node.clock().mono_ns() < opened_ns + REOPEN_MS * 1_000_000 {
             sleep(Duration::from_millis(REOPEN_MS)).await;
+        }
+    }
+}
+
+/// Fetches the responses of a replica while its link to this node is broken. So a node whose port is closed keeps its
+/// replicas, and can hand its slots over. Runs as long as the node.
+async fn fetch_responses(node: &Node, from: NodeProcess) {
+    let mut tables = node.ownership().subscribe();
+    let request = RpcRequest::Blocks { stream: 0, sequence: 0, now_ms: 0, known_missing: 0 };
+    let limit = Duration::from_millis(2 * RESPONSE_WAIT_MS);
+    while tables.wait_for(|table| table.is_link_broken(from.id, node.id())).await.is_ok() {
+        let reply = node.rpc().call(from.id, &request, &[], limit).await;
+        match reply.as_ref().ok().and_then(|reply| message::decode::<RpcRequest>(&reply.payload)) {
+            Some((response, payload)) => node.streams().receive_applied(from, &response, payload),
+            None => sleep(Duration::from_millis(RETRY_MS)).await,
         }
     }
 }

@@ -94,6 +94,9 @@ pub enum RpcRequest {
         table: TableVersion,
     },
     /// Changes of replicated slots, in the payload: see [`crate::peer::replication::blocks`].
+    ///
+    /// As a request it has no changes, and comes from a primary that the replica cannot reach. The payload of the
+    /// response is the next [`Self::Applied`], if there is one soon.
     Blocks {
         stream: u64,
         /// Number of the message within the stream, from 0.

@@ -157,6 +157,8 @@ pub async fn dial(
     to: SocketAddr,
     class: LinkClass,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
+    // The caller may drop this future after a timeout, so the attempt counts as failed until it has succeeded.
+    inner.failed_addresses.lock().insert(to);
     greet(inner, inner.net.connect(to).await?, to, class).await
 }
 
@@ -193,6 +195,7 @@ async fn greet(
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
     let secret = inner.secret.borrow().clone();
     let halves = noise::initiate(stream, &secret, class, inner.traffic(class)).await?;
+    inner.failed_addresses.lock().remove(&to);
     let (mut sender, mut receiver) = halves;
     let mut identity = inner.identity.clone();
     let hello = identity.borrow_and_update().hello(class, to).encode();

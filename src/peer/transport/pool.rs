@@ -16,6 +16,7 @@
 //!
 //! An address does not identify a node. With [`Destination::node`] only the intended node gets the message.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +29,11 @@ use super::net::{Net, PeerListener};
 use super::shared::{OutboundQueue, PoolState, QueuedMessage};
 use super::threads::NodeThreads;
 use crate::base::clock::Clock;
-use crate::base::limits::{PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
+use crate::base::limits::{PEER_HANDSHAKE_MS, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use crate::cluster::id::NodeId;
 use crate::hub::cluster::links::DialRequest;
 use crate::peer::transport::connections::PeerConnectionState;
-use crate::peer::transport::noise::{ClusterSecret, Secrets, Traffic};
+use crate::peer::transport::noise::{self, ClusterSecret, Secrets, Traffic};
 use crate::peer::transport::peer_error::PeerErrorCounters;
 use crate::peer::transport::{gateway, inbound, outbound};
 
@@ -166,6 +167,23 @@ impl ConnectionPool {
     /// Finds out which process listens at an address now. It takes a connection of its own.
     pub async fn identify(&self, address: SocketAddr) -> Occupant {
         outbound::identify(&self.inner, address).await
+    }
+
+    /// Returns the addresses at which a connection attempt has failed since the last call, and no later one has succeeded.
+    pub fn take_failed_addresses(&self) -> HashSet<SocketAddr> {
+        std::mem::take(&mut *self.inner.failed_addresses.lock())
+    }
+
+    /// Whether a node with the cluster's secret accepts a new connection at this address. The probe ends before the
+    /// hello, which would replace an established connection.
+    pub async fn probe(&self, address: SocketAddr) -> bool {
+        let probing = async {
+            let Ok(stream) = self.inner.net.connect(address).await else { return false };
+            let secret = self.inner.secret.borrow().clone();
+            let traffic = self.inner.traffic(LinkClass::Control);
+            noise::initiate(stream, &secret, LinkClass::Control, traffic).await.is_ok()
+        };
+        tokio::time::timeout(Duration::from_millis(PEER_HANDSHAKE_MS), probing).await.unwrap_or(false)
     }
 
     /// Serves the connections of `listener` until [`ConnectionPool::close`].

@@ -1,6 +1,6 @@
 //! Types and state that the connection pool shares with the tasks of its connections.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -144,6 +144,8 @@ pub struct PoolState {
     replication: Arc<Traffic>,
     pub outgoing: Mutex<HashMap<(SocketAddr, LinkClass), OutboundQueue>>,
     pub accepted: Mutex<AcceptedConnections>,
+    /// Addresses whose last connection attempt has failed or is pending. The node takes them periodically.
+    pub failed_addresses: Mutex<HashSet<SocketAddr>>,
     pub connections: Arc<ConnectionRegistry>,
     pub clock: Clock,
     pub closed: watch::Sender<bool>,
@@ -188,6 +190,7 @@ impl PoolState {
             replication: Arc::default(),
             outgoing: Mutex::default(),
             accepted: Mutex::default(),
+            failed_addresses: Mutex::default(),
             connections: Arc::default(),
             clock,
             closed: watch::Sender::new(false),

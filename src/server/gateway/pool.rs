@@ -184,7 +184,9 @@ impl UpstreamPool {
         let view = self.hub.cluster.router.view();
         let now_ns = self.hub.clock.mono_ns();
         let is_usable = |upstream: &Upstream| {
-            let is_same_address = |member: &Member| member.peer_address == upstream.address();
+            // A member behind a broken link answers no more than one that has left.
+            let is_reachable = !self.hub.cluster.gateway_links.is_unreachable(upstream.address());
+            let is_same_address = |member: &Member| is_reachable && member.peer_address == upstream.address();
             let is_member = view.table.present().any(is_same_address);
             let is_unusable = match upstream.awaited_slot() {
                 Some(slot) => {

@@ -13,6 +13,7 @@ mod support;
 
 mod gateway_reads;
 mod history;
+mod links;
 mod locks;
 mod probe;
 mod scale;

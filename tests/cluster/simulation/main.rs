@@ -44,6 +44,7 @@ mod faults;
 mod host;
 mod isolation;
 mod join;
+mod links;
 mod migration;
 mod network;
 mod operator;
@@ -535,6 +536,8 @@ const SCRIPTS: &[Script] = &[
     script!(isolation::a_frozen_node_keeps_its_keys, 8),
     script!(isolation::old_keys_never_return_after_the_wait, 2),
     script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
+    script!(links::a_node_steps_aside_while_its_link_is_cut, 3),
+    script!(links::a_crash_is_no_broken_link, 2),
     script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
     script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
     script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),

@@ -4,6 +4,7 @@
 use super::prometheus::{self, METRICS_PORT, Prometheus};
 use super::support::client::{Client, encode};
 use super::support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
+use super::support::namespaces::{self, Network};
 use super::support::{http, tool};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -42,6 +43,8 @@ const CRASH_EFFECTS: &[&str] = &["LarderCommandsFailing"];
 /// The alert after the loss of most voters during a migration.
 const WITHOUT_MAJORITY: &[&str] = &["LarderHealthDown"];
 const MAJORITY_EFFECTS: &[&str] = &["LarderMigrationStuck"];
+/// The alert for two running nodes that cannot reach each other.
+const CUT: &[&str] = &["LarderLinkBroken"];
 /// The alert for frequent leader changes.
 const UNSTABLE: &[&str] = &["LarderLeaderUnstable"];
 /// The alert for a node that loses its lease again and again.
@@ -69,6 +72,7 @@ pub const CAUSED: &[&[&str]] = &[
     CRASH_EFFECTS,
     WITHOUT_MAJORITY,
     MAJORITY_EFFECTS,
+    CUT,
     UNSTABLE,
     FLAPPING,
     UNREPLICATED,
@@ -446,6 +450,24 @@ fn the_alert_for_a_node_that_keeps_losing_its_lease_fires() {
         cluster.wait("the node is back", || cluster.present_count(witness) == 3);
         let firing = prometheus.firing();
         if firing.contains(FLAPPING[0]) { Ok(()) } else { Err(format!("{firing:?}")) }
+    });
+}
+
+#[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
+fn a_cut_link_gives_one_alert() {
+    if !prometheus::is_installed() || !namespaces::are_possible() {
+        return;
+    }
+    let network = Arc::new(Network::new(3));
+    let cluster = Cluster::start_on(&network, 0, 3, &[&flags()[..], &["--protected-mode", "no"]].concat());
+    cluster.wait_ok();
+    network.partition(&[0], &[1]);
+    network.at(2, || {
+        let prometheus = Prometheus::start(cluster.address(2).ip());
+        prometheus.watch(&ips(&cluster));
+        prometheus.wait_for_alerts(CUT);
+        prometheus.wait_for_silenced(&["LarderNotReady"]);
     });
 }
 

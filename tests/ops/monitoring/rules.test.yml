@@ -211,6 +211,43 @@ tests:
         eval_time: 60m
         exp_samples:
           - {labels: '{alertname="LarderClusterSplit"}', value: 1}
+  - name: a link is cut for 20 minutes, which gives one alert with both names
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
+      - {series: 'up{job="larder", instance="b:9121"}', values: '1x200'}
+      - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x200'}
+      - {series: 'larder_cluster_lease_held{job="larder", instance="a:9121"}', values: '1x60'}
+      - {series: 'larder_cluster_link_broken{job="larder", instance="a:9121", from="cache-a", to="cache-b"}', values: '_x11 1x19 stale'}
+      - {series: 'larder_cluster_link_broken{job="larder", instance="a:9121", from="cache-b", to="cache-a"}', values: '_x11 1x19 stale'}
+      - {series: 'larder_ready{job="larder", instance="b:9121"}', values: '1x10 0x19 1x30'}
+      - {series: 'larder_health{job="larder", instance="b:9121", verdict="down"}', values: '0x10 1x19 0x30'}
+      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x19 0x30'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="LarderLinkBroken"}', value: 1}
+      - expr: *firing
+        eval_time: 31m
+      - expr: *ever
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="LarderLinkBroken"}', value: 1}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LarderLinkBroken
+        exp_alerts:
+          - exp_labels: {job: larder, severity: critical}
+            exp_annotations:
+              summary: A node cannot reach another one, although both run.
+              description: >-
+                Open cluster-port between all nodes, in both directions, or repair the network. Until then, one node gives
+                its slots to the others, and a gateway that cannot serve all keys is not ready. Broken links:
+                cache-a->cache-b cache-b->cache-a.
   - name: commands fail at two gateways while all nodes serve
     interval: 1m
     input_series:

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::units::{Applier, Unit, UnitError};
@@ -32,7 +32,7 @@ use crate::peer::replication::copy_target::IncomingCopy;
 use crate::peer::replication::error::RequestRefused;
 use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
+use crate::peer::rpc::message::{self, CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
 use crate::peer::slots::followed::CopiesOf;
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::transport::frame::PeerHello;
@@ -53,6 +53,8 @@ const PRESSURE_PERIOD_MS: u64 = 50;
 const MISSING_MAX_BYTES: usize = 64 * 1024;
 /// A stream without messages for this long has ended. An idle primary sends heartbeats.
 const STREAM_IDLE_MS: u64 = 10_000;
+/// Longest time for which a request for the next response waits.
+pub(super) const RESPONSE_WAIT_MS: u64 = 1_000;
 
 /// The copies that this node has as a replica, by primary.
 pub struct ReplicaReceiver {
@@ -75,6 +77,9 @@ struct Primary {
     last_copy: AtomicU64,
     /// Memory that the first copy in progress needs.
     expected_bytes: AtomicU64,
+    /// The last response to its changes and its payload, until it is fetched.
+    response: Mutex<Option<(RpcRequest, &'static [u8])>>,
+    has_responded: Notify,
 }
 
 /// Queue of the messages of the present stream.
@@ -178,6 +183,15 @@ impl ReplicaReceiver {
             _ => Ok(checksum::respond(&self.hub, request).await.unwrap_or(RpcResponse::Malformed)),
         };
         result.unwrap_or_else(|RequestRefused(reason)| RpcResponse::Refused(reason))
+    }
+
+    /// Waits for the next [`RpcRequest::Applied`] for a primary that this node cannot reach, and encodes it. `None` if there
+    /// is none soon.
+    pub async fn next_response(&self, from: NodeProcess) -> Option<Vec<u8>> {
+        let primary = self.primary(from)?;
+        timeout(Duration::from_millis(RESPONSE_WAIT_MS), primary.has_responded.notified()).await.ok()?;
+        let (response, payload) = primary.response.lock().take()?;
+        Some(message::encode(&response, payload))
     }
 
     fn prepare_hand_over(
@@ -428,7 +442,10 @@ impl ReplicaReceiver {
             };
             drop(copies);
             // If it is lost, the next one has the same, or the primary opens another stream.
-            self.rpc.notify(from, &response, if is_full { REPLICA_IS_FULL } else { &[] });
+            let payload = if is_full { REPLICA_IS_FULL } else { &[] };
+            self.rpc.notify(from, &response, payload);
+            *primary.response.lock() = Some((response, payload));
+            primary.has_responded.notify_one();
             if is_refused {
                 primary.queue.lock().take_if(|queue| queue.stream == stream);
                 return self.end_idle_copies(&primary, stream).await;

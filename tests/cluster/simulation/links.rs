@@ -1,0 +1,59 @@
+//! Links between two of three or four nodes that stay cut, while clients read and write at every node.
+
+use crate::faults::heal;
+use crate::{SETTLE_MS, World, case_of};
+
+/// Longest time from a cut until a node has given its slots away. The simulated TCP notices a cut only by its probes.
+const STEP_ASIDE_MS: u64 = 40_000;
+/// Longer than a node that has stepped aside waits for its return.
+const STEADY_MS: u64 = 12_000;
+
+/// The machines that own no slots.
+fn without_slots(world: &World) -> Vec<usize> {
+    let owns_none = |number: &usize| {
+        world.hosts[*number].known_as.is_some_and(|id| world.seen.newest().owned_ranges(id).next().is_none())
+    };
+    world.all_except(&[]).into_iter().filter(owns_none).collect()
+}
+
+/// One end of the link gives its slots away with their keys, and takes its share again after the repair.
+pub fn a_node_steps_aside_while_its_link_is_cut(seed: u64) {
+    let nodes = case_of(seed, &[3, 4]);
+    let mut world = World::before_fault(seed, nodes, case_of(seed, &[1, 0, 2]));
+    world.is_quiet = false;
+    world.pass(500);
+    let one = world.rng.below(nodes as u64) as usize;
+    let other = (one + 1 + world.rng.below(nodes as u64 - 1) as usize) % nodes;
+    world.drop_messages(&[one], &[other]);
+    if world.rng.below(2) == 0 {
+        world.drop_messages(&[other], &[one]);
+    }
+    let aside_ms = world.wait(STEP_ASIDE_MS, "a node steps aside", |world| {
+        let table = world.seen.newest();
+        let at_fault = table.members_at_fault();
+        !at_fault.is_empty() && at_fault.iter().all(|id| table.owned_ranges(*id).next().is_none())
+    });
+    world.settle(SETTLE_MS);
+    world.is_quiet = true;
+    let aside = without_slots(&world);
+    assert!(aside == [one] || aside == [other], "{aside:?} have no slots after a cut of {one} and {other}");
+    world.watch(STEADY_MS, "the same node stays aside", |world| without_slots(world) == aside);
+    world.clients.read_all(&world.hosts, &world.seen);
+
+    heal(&mut world);
+    let back_ms = world.wait(SETTLE_MS, "the node has slots again", |world| without_slots(world).is_empty());
+    world.settle(SETTLE_MS);
+    assert!(world.seen.newest().broken_links().is_empty());
+    world.clients.read_all(&world.hosts, &world.seen);
+    assert_eq!(world.clients.lost, 0);
+    println!("aside {aside_ms} ms after the cut, back {back_ms} ms after the repair");
+}
+
+/// A reported link would make the gateways of all other nodes unready.
+pub fn a_crash_is_no_broken_link(seed: u64) {
+    let mut world = World::before_fault(seed, 3, 1);
+    let roles = world.roles();
+    let victim = case_of(seed, &[roles.leader, roles.followers[0]]);
+    world.hosts[victim].crash(&mut world.sim);
+    world.watch(STEADY_MS, "no link is reported", |world| world.seen.newest().broken_links().is_empty());
+}
