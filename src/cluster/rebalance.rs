@@ -183,9 +183,9 @@ pub fn hand_overs(
     for range in table.owned_ranges(primary.id) {
         let target = table.members.get(usize::from(range.target)).map(|target| target.id);
         let replicas = table.in_sync(range.start).filter(|replica| replica.accepts_slots());
-        // A slot never returns to a primary without weight, so its detour ends.
-        let is_detour = primary.weight == 0 && target.is_some_and(|to| table.is_link_broken(primary.id, to));
-        let fit = replicas.filter(|replica| !primary.is_active() || is_detour || Some(replica.id) == target);
+        // A slot never returns to a primary without weight, so it reaches its target in the end.
+        let is_cut_off = primary.weight == 0 && target.is_some_and(|to| table.is_link_broken(primary.id, to));
+        let fit = replicas.filter(|replica| !primary.is_active() || is_cut_off || Some(replica.id) == target);
         let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else { continue };
         let is_limited = primary.is_active() && !range.is_database() && newcomers.contains(&successor.id);
         if !is_limited {

@@ -4,8 +4,8 @@
 //! links, also those that receive no gossip. A report holds until one of its two members is absent or restarts.
 //!
 //! One rule heals the cluster: the member with the most broken links takes a weight of 0, until no link is left between
-//! the others. Its slots and copies then migrate as for any such member. Where the direct link is broken, they take a
-//! detour over a third member.
+//! the others. Its slots and copies then migrate as for any such member. Where the direct link is broken, they go
+//! by way of a third member.
 
 use std::collections::BTreeMap;
 
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_take_a_detour_around_a_broken_link() {
+    fn slots_go_around_a_broken_link() {
         for replicas in 0..=2 {
             let mut table = replicated(3, replicas);
             let version = table.version;

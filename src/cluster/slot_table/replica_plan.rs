@@ -71,7 +71,7 @@ impl SlotTable {
         if !broken_links.is_empty() {
             for range in &self.ranges {
                 for replicas in &mut wanted[range.numbers()] {
-                    *replicas = self.with_detours(&broken_links, range, *replicas);
+                    *replicas = self.with_reachable_replicas(&broken_links, range, *replicas);
                 }
             }
         }
@@ -79,7 +79,12 @@ impl SlotTable {
     }
 
     /// Replaces the replicas that the owner of a range cannot reach by members that it can reach, as far as there are any.
-    fn with_detours(&self, links: &[BrokenLink<'_>], range: &SlotRange, mut replicas: Replicas) -> Replicas {
+    fn with_reachable_replicas(
+        &self,
+        links: &[BrokenLink<'_>],
+        range: &SlotRange,
+        mut replicas: Replicas,
+    ) -> Replicas {
         let Some(owner) = self.members.get(usize::from(range.owner)) else { return replicas };
         let is_cut = |to: &Member| links.iter().any(|link| link.from.id == owner.id && link.to.id == to.id);
         for place in 0..REPLICAS_MAX {
@@ -172,7 +177,7 @@ impl ReplicaPlan<'_> {
             MembershipState::Active => planned,
             MembershipState::Draining if range.target != range.owner && !has_successor() => {
                 let with_target = replaced(range.in_sync, range.target, range.target);
-                self.table.with_detours(&self.broken_links, range, with_target)
+                self.table.with_reachable_replicas(&self.broken_links, range, with_target)
             }
             MembershipState::Draining | MembershipState::Restarting => range.in_sync,
         }
