@@ -19,6 +19,8 @@ pub struct ReplyNotifier {
     pub has_failures: Cell<bool>,
     /// A request waits on an upstream that has been silent for long.
     pub has_overdue: Cell<bool>,
+    /// The client has closed its side, or the server shuts down.
+    pub is_leaving: Cell<bool>,
     /// Size of the replies that the client has not taken yet.
     pub buffered_bytes: Cell<usize>,
     /// Expected size of the next reply: the largest recent one, reduced by an eighth with each smaller reply.
@@ -35,6 +37,7 @@ impl ReplyNotifier {
             copies_replies: Cell::new(false),
             has_failures: Cell::new(false),
             has_overdue: Cell::new(false),
+            is_leaving: Cell::new(false),
             buffered_bytes: Cell::new(0),
             expected_reply_bytes: expected_bytes,
         })
@@ -126,13 +129,14 @@ impl UpstreamCall {
         matches!(*self.outcome.borrow(), CallOutcome::Lost)
     }
 
-    /// Whether its upstream has failed, or has been silent for long and has not answered since.
-    pub fn is_stuck(&self) -> bool {
-        match *self.outcome.borrow() {
-            CallOutcome::Pending => self.is_overdue.get(),
-            CallOutcome::Unsent | CallOutcome::Lost => true,
-            CallOutcome::Reply(_) | CallOutcome::Refused(_) => false,
-        }
+    /// Whether its upstream has failed.
+    pub fn has_failed(&self) -> bool {
+        matches!(*self.outcome.borrow(), CallOutcome::Unsent | CallOutcome::Lost)
+    }
+
+    /// Whether its upstream has been silent for long, and has not answered it since.
+    pub fn is_overdue(&self) -> bool {
+        self.is_overdue.get() && matches!(*self.outcome.borrow(), CallOutcome::Pending)
     }
 
     /// Tells the client that the upstream has been silent for long.

@@ -90,6 +90,11 @@ impl UpstreamPool {
         Duration::from_millis(self.hub.config.load().cluster_node_timeout) / PATIENCES_PER_NODE_TIMEOUT
     }
 
+    /// Whether the shared upstream with this key has had input within the [patience](Self::patience).
+    pub fn has_answered_lately(&self, key: UpstreamKey) -> bool {
+        self.shared.borrow().get(&key).is_some_and(|upstream| upstream.has_answered_within(self.patience()))
+    }
+
     /// Marks the calls on silent shared upstreams, so that reads take a detour.
     pub fn mark_overdue_calls(&self) {
         let patience = self.patience();

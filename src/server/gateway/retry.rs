@@ -17,7 +17,7 @@ use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, Re
 
 /// Longest hold for a client that leaves. It has probably timed out, and a late write could undo a newer one of its next
 /// connection. But a client that only has nothing more to send must get through a migration.
-const LEAVING_HOLD_MS: u64 = 500;
+pub const LEAVING_HOLD_MS: u64 = 500;
 
 /// Reply to a write with an unknown result.
 pub const REPLY_LOST: &[u8] = b"-ERR The gateway lost the connection to the node that serves this slot. \

@@ -27,7 +27,7 @@ use crate::resp::reply::Proto;
 use crate::server::gateway::account::{Charge, PartReply};
 use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::server::gateway::pool::{UpstreamPool, Watcher};
-use crate::server::gateway::retry::{REPLY_LOST, check_hold};
+use crate::server::gateway::retry::{LEAVING_HOLD_MS, REPLY_LOST, check_hold};
 use crate::server::gateway::upstream::{Upstream, UpstreamKey};
 
 /// Time for which the copy is repeated while other clients change the source.
@@ -58,10 +58,10 @@ pub fn start(pool: &Rc<UpstreamPool>, client: &Rc<ReplyNotifier>, transfer: KeyT
     let pool = Rc::clone(pool);
     let call = UpstreamCall::new(client);
     let result = Rc::clone(&call);
-    let account = Rc::clone(&client.account);
+    let client = Rc::clone(client);
     spawn_local(async move {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-        let notifier = ReplyNotifier::new(waker, account);
+        let notifier = ReplyNotifier::new(waker, Rc::clone(&client.account));
         notifier.copies_replies.set(true);
         let slot = transfer.source_slot();
         let mut run = TransferRun {
@@ -73,7 +73,9 @@ pub fn start(pool: &Rc<UpstreamPool>, client: &Rc<ReplyNotifier>, transfer: KeyT
             turn: None,
             has_written: false,
         };
-        result.complete(CallOutcome::Reply(PartReply::short(run.finish().await)));
+        let has_left = || client.is_leaving.get() || Rc::strong_count(&result) == 1;
+        let reply = run.finish(has_left).await;
+        result.complete(CallOutcome::Reply(PartReply::short(reply)));
     });
     call
 }
@@ -93,8 +95,8 @@ struct TransferRun<'a> {
 }
 
 impl TransferRun<'_> {
-    /// Repeats the steps until they succeed or fail for good. Returns the reply.
-    async fn finish(&mut self) -> Vec<u8> {
+    /// Repeats the steps until they succeed or fail for good. Returns the reply. `has_left` asks about the client.
+    async fn finish(&mut self, has_left: impl Fn() -> bool) -> Vec<u8> {
         let hub = &self.pool.hub;
         let mut held_since_ms = None;
         let mut first_change_ms = None;
@@ -109,6 +111,10 @@ impl TransferRun<'_> {
                 }
                 Err(StepError::Retry) => {
                     let since_ms = *held_since_ms.get_or_insert(now_ms);
+                    // Much later, the command would overwrite what its caller has written over a new connection.
+                    if has_left() && !self.has_written && now_ms >= since_ms + LEAVING_HOLD_MS {
+                        return NOT_COMPLETED.to_vec();
+                    }
                     match check_hold(hub, Hold { target: PartTarget::Slot(self.slot), since_ms }, now_ms) {
                         Ok(()) => sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await,
                         Err(_) if self.has_written => return NOT_COMPLETED.to_vec(),

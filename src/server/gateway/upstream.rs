@@ -136,6 +136,8 @@ struct UpstreamState {
     /// Time of the last write or read on the monotonic clock. The end of the upstream counts as a use.
     last_used_ns: u64,
     last_heard_ns: u64,
+    /// Time of the last input; `None` before the first.
+    last_input_ns: Option<u64>,
     wait: Option<UpstreamWait>,
     /// Scripts that the other node has received.
     synced_scripts: HashSet<ScriptKey>,
@@ -166,6 +168,7 @@ impl Upstream {
             purpose,
             last_used_ns: now_ns,
             last_heard_ns: now_ns,
+            last_input_ns: None,
             ..UpstreamState::default()
         };
         if key.proto == Proto::Resp3 {
@@ -310,6 +313,15 @@ impl Upstream {
         !state.in_flight.is_empty() && Duration::from_nanos(silent_ns) >= time
     }
 
+    /// Whether input has arrived within this time.
+    pub fn has_answered_within(&self, time: Duration) -> bool {
+        let since_ns = |input_ns| self.hub.clock.mono_ns().saturating_sub(input_ns);
+        self.state
+            .borrow()
+            .last_input_ns
+            .is_some_and(|input_ns| Duration::from_nanos(since_ns(input_ns)) < time)
+    }
+
     /// Marks the pending calls as overdue, and also those that follow before the next input.
     pub fn mark_overdue(&self) {
         let mut state = self.state.borrow_mut();
@@ -445,6 +457,7 @@ impl Upstream {
                 Poll::Ready(_) => {}
             }
             state.last_heard_ns = self.hub.clock.mono_ns();
+            state.last_input_ns = Some(state.last_heard_ns);
             state.is_overdue = false;
             let acks_before = state.refusal_acks;
             state.receive(input)?;

@@ -25,6 +25,7 @@ use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{Member, SlotTable};
 use crate::command::core::link::Refusal;
+use crate::command::core::spec::flags::FAST;
 use crate::command::dispatch::route::may_read_copy;
 use crate::config::choices::WriteAcks;
 use crate::hub::clients::flag;
@@ -47,24 +48,29 @@ impl Pipeline {
     #[cold]
     pub(super) fn withdraw_reads(&mut self, context: &GatewayContext<'_>) {
         let view = context.worker.hub.cluster.router.view();
-        // A later request of these slots may have run, so a new answer could overtake it.
-        let mut later_slots = SlotSet::default();
+        // A read stays behind a write of its slot, which a replica may lack even after the primary's reply.
+        let writes = self.pending.iter().filter(|request| request.writes);
+        let mut kept_slots: SlotSet =
+            writes.flat_map(|request| &request.parts).filter_map(RequestPart::slot).collect();
         for request in self.pending.iter_mut().rev() {
             for part in &mut request.parts {
                 let Some(slot) = part.slot() else { continue };
                 let is_stuck = match &part.state {
                     PartState::Unsent | PartState::Deferred => continue,
-                    PartState::Sent(call) => call.is_stuck() && !part.has_taken_detour,
+                    PartState::Sent(_) if part.has_taken_detour => false,
+                    // A slow command may be the reason for the silence, and must not run on two more links.
+                    PartState::Sent(call) => call.has_failed() || call.is_overdue() && is_fast(part),
                     PartState::Done(_) => false,
                 };
                 if is_stuck
-                    && !later_slots.contains(slot)
+                    && !kept_slots.contains(slot)
                     && route(context, &view, request.kind, part).is_some()
                 {
                     part.state = PartState::Deferred;
                     self.has_deferred = true;
                 } else {
-                    later_slots.insert(slot);
+                    // This request may have run, so a new answer to an earlier read could overtake it.
+                    kept_slots.insert(slot);
                 }
             }
         }
@@ -103,6 +109,10 @@ impl Pipeline {
         });
         true
     }
+}
+
+fn is_fast(part: &RequestPart) -> bool {
+    with_request(part, |command, _| command.spec.has(FAST)).unwrap_or(false)
 }
 
 /// The slot and the primary of a part that can take a detour.
@@ -169,7 +179,9 @@ impl Detour {
     /// has left.
     async fn ask_replicas_during_silence(&self, to_primary: &Upstream) -> CallOutcome {
         loop {
+            // After a pause, the primary may answer on the shared upstream first, and acknowledge writes there.
             if to_primary.is_silent_for(self.pool.patience())
+                && !self.pool.has_answered_lately(self.key)
                 && let Some(reply) = self.ask_replicas().await
             {
                 return CallOutcome::Reply(reply);

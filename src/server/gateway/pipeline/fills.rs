@@ -50,8 +50,8 @@ pub(super) struct FillPoll {
 
 impl Pipeline {
     /// Sets whether the client has closed its side or the server shuts down. No read waits for a fill then.
-    pub fn set_leaving(&mut self, is_leaving: bool) {
-        self.is_leaving = is_leaving;
+    pub fn set_leaving(&self, is_leaving: bool) {
+        self.notifier.is_leaving.set(is_leaving);
     }
 
     /// Returns whether the first pending request, whose parts are done, goes on waiting for a fill.
@@ -63,7 +63,7 @@ impl Pipeline {
     ) -> bool {
         let is_last = self.pending.len() == 1 && !self.has_later_request;
         let Some(front) = self.pending.front_mut() else { return false };
-        let may_wait = front.parts.iter().any(is_provisional) && !self.is_leaving;
+        let may_wait = front.parts.iter().any(is_provisional) && !self.notifier.is_leaving.get();
         if front.asks_to_wait {
             return may_wait && self.block_for_fill(context, proto);
         }

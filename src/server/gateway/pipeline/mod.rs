@@ -119,8 +119,6 @@ pub struct Pipeline {
     fill_poll: Option<FillPoll>,
     /// The client has sent a request after the last pending one.
     has_later_request: bool,
-    /// The client has closed its side, or the server shuts down.
-    is_leaving: bool,
     /// The parts of the pending transaction that are not sent yet.
     later_waves: VecDeque<Vec<PlannedPart>>,
     watch: Option<WatchUpstream>,
@@ -159,7 +157,6 @@ impl Pipeline {
             timer: None,
             fill_poll: None,
             has_later_request: false,
-            is_leaving: false,
             later_waves: VecDeque::new(),
             watch: None,
             exec_upstream: None,

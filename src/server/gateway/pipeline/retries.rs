@@ -49,7 +49,7 @@ impl Pipeline {
                 kind: request.kind,
                 writes: request.writes,
                 has_rounds: request.coverage.is_some(),
-                is_leaving: self.is_leaving,
+                is_leaving: self.notifier.is_leaving.get(),
             };
             for part in &mut request.parts {
                 let mut waits_for_script = false;

@@ -131,3 +131,21 @@ fn a_read_passes_the_write_of_another_client_that_waits_for_a_suspended_replica(
     let info = primary.line("INFO replication").text();
     assert!(info.contains("connected_slaves:1\r\n"), "the read has waited for the removal of the replica");
 }
+
+#[test]
+fn a_slow_read_runs_once() {
+    let cluster = start_measured(&[]);
+    let key = key_of(&cluster, 1);
+    let mut client = connect(&cluster, 0);
+    client.check(&format!("HSET {key} field value"), "1");
+    cluster.signal(1, "STOP");
+    client.send(&["HGETALL", &key]);
+    // This read gets its answer only after the link has been silent for long.
+    connect(&cluster, 0).check(&format!("HGET {key} field"), "\"value\"");
+    cluster.signal(1, "CONT");
+    client.expect(r#"["field", "value"]"#);
+    let calls = [0, 1, 2].map(|number| cluster.connect(number).line("INFO commandstats").text());
+    let rows: Vec<&str> =
+        calls.iter().flat_map(|text| text.lines()).filter(|row| row.contains("hgetall:")).collect();
+    assert!(matches!(rows[..], [row] if row.contains(":calls=1,")), "{rows:?}");
+}
