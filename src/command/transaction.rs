@@ -5,6 +5,7 @@
 //! [turn](crate::hub::scripting::turn), because it cannot restart. So does one that may add much memory, because all
 //! share the room above `maxmemory`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -197,8 +198,21 @@ fn written_bytes(transaction: &Transaction) -> usize {
 
 /// Whether the writes of a transaction are large, or may be.
 fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
-    let is_unbounded = transaction.queue.iter().any(|(command, _)| command.spec.may_outgrow_request());
-    !cx.hub.keyspace.is_slight(if is_unbounded { usize::MAX } else { written_bytes(transaction) })
+    // Many commands may fill the same gap, as those for a Bloom filter do.
+    let mut expansions: BTreeMap<&[u8], usize> = BTreeMap::new();
+    for (command, args) in &transaction.queue {
+        let args = args.as_args();
+        let estimate = match command.spec.expansion {
+            Some(estimate) => estimate(args),
+            None if command.spec.copies_keys() => usize::MAX,
+            None => continue,
+        };
+        let bytes = expansions.entry(args.get(1).unwrap_or_default()).or_default();
+        *bytes = estimate.max(*bytes);
+    }
+    !cx.hub
+        .keyspace
+        .is_slight(expansions.into_values().fold(written_bytes(transaction), usize::saturating_add))
 }
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.

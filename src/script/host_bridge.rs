@@ -310,6 +310,10 @@ impl HostBridge {
         if may_exceed && bytes <= KEPT_BUFFER_MAX_BYTES {
             return make();
         }
+        if may_exceed && bytes.saturating_mul(3) > self.room_bytes(lua) {
+            // Lua does not collect when an allocation fails, and earlier replies may be garbage by now.
+            self.collector.run(lua, Lua::gc_collect)?;
+        }
         // A long reply takes its part of the limit until its values exist. A limit of 0 means none.
         lua.set_memory_limit(if may_exceed { limit_bytes.saturating_sub(bytes).max(1) } else { 0 })?;
         let made = make();

@@ -254,6 +254,10 @@ fn scripts_that_exhaust_memory_or_stack_do_no_harm() {
         assert!(reply.starts_with('-'), "{bomb}: {reply}");
         assert_eq!(eval(&mut client, "return 5", &[], &[]), "5", "after {bomb}");
     }
+    client.check("SETRANGE medium 1999999 x", "2000000");
+    let rereads =
+        "for at = 1, 20 do redis.call('SETRANGE', KEYS[1], at, 'y') redis.call('GET', KEYS[1]) end return 5";
+    assert_eq!(eval(&mut client, rereads, &["medium"], &[]), "5", "earlier replies are garbage");
     client.cmd(&["SET", "large", &"x".repeat(9 << 20)]);
     let reply = eval(&mut client, "return #redis.call('GET', KEYS[1])", &["large"], &[]);
     assert!(

@@ -65,7 +65,7 @@ const fn restore_spec(name: &'static str, flags: Flags, since: &'static str) -> 
     Spec::new(name, restore)
         .arity(-4)
         .flags(flags)
-        .expands()
+        .expansion(|args| expansion::of_value(&args[3]))
         .keys(RESTORED_KEY)
         .categories(category::DANGEROUS)
         .group(CommandGroup::Generic)

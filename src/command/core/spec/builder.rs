@@ -72,7 +72,7 @@ impl SpecBuilder {
                 runs_while_joining: false,
                 all_shards: false,
                 shares_locks: false,
-                expands: false,
+                expansion: None,
                 whole_database: false,
                 follows_database: false,
                 keeps_caching: false,
@@ -282,9 +282,9 @@ impl SpecBuilder {
         self
     }
 
-    /// Says that a short request may take much memory, although the command copies no other key.
-    pub const fn expands(mut self) -> Self {
-        self.spec.expands = true;
+    /// Sets the function that estimates the memory of a short request with a large result.
+    pub const fn expansion(mut self, estimate: fn(Args<'_>) -> usize) -> Self {
+        self.spec.expansion = Some(estimate);
         self
     }
 

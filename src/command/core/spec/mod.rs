@@ -234,8 +234,8 @@ pub struct Spec {
     /// Reads its keys, which are all its arguments or only the first, through `Data::get` and `Data::read_db` alone. So a
     /// [hot key](crate::command::dispatch::locks::hot_reads) needs only the shared lock.
     pub shares_locks: bool,
-    /// A short request may take much memory: it fills a gap, moves a long string or decompresses a payload.
-    pub expands: bool,
+    /// The most bytes that the key, its first argument, can gain by a gap, a move or a decompression.
+    pub expansion: Option<fn(Args<'_>) -> usize>,
     /// Works on all keys of the session's database, and on no other database.
     pub whole_database: bool,
     /// Concerns the node that runs it, and not the connection. The gateway allows it in a transaction of a database from
@@ -306,10 +306,9 @@ impl Spec {
         !self.key_specs.is_empty() || self.key_finder.is_some()
     }
 
-    /// Returns whether the result may be much larger than the request: the command [expands](Self::expands), or it copies
-    /// from other keys as COPY and the STORE commands do.
-    pub fn may_outgrow_request(&self) -> bool {
-        self.expands || self.has(flags::DENYOOM) && self.key_specs.iter().any(|keys| keys.has(key_spec::RO))
+    /// Returns whether the command stores data from other keys, as COPY and the STORE commands do.
+    pub fn copies_keys(&self) -> bool {
+        self.has(flags::DENYOOM) && self.key_specs.iter().any(|keys| keys.has(key_spec::RO))
     }
 
     /// Returns whether the command works on keys of the session's database, named or not. Every script does.

@@ -19,7 +19,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("setbit", setbit)
         .arity(4)
         .flags(WRITE | DENYOOM)
-        .expands()
+        .expansion(|args| parse_i64(&args[2]).map_or(0, |offset| offset.max(0) as usize / 8))
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
         .group(CommandGroup::Bitmap)
         .since("2.2.0")

@@ -26,7 +26,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("bitfield", bitfield)
         .arity(-2)
         .flags(WRITE | DENYOOM)
-        .expands()
+        .expansion(longest_gap_bytes)
         .keys(&[KEY
             .flags(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
             .notes("If all operations are GET, the key is only read.")])
@@ -268,6 +268,21 @@ fn parse_operations(cx: &mut Cx<'_>, words: Args<'_>) -> Result<FieldOperations,
         operations.push(FieldOperation { action, encoding, offset, overflow });
     }
     Ok(operations)
+}
+
+/// The bytes up to the highest offset that a request writes. An offset with `#` counts fields of at most eight bytes.
+fn longest_gap_bytes(args: Args<'_>) -> usize {
+    let mut longest = 0;
+    for (word, offset) in args.iter().zip(args.iter().skip(2)) {
+        if word.eq_ignore_ascii_case(b"set") || word.eq_ignore_ascii_case(b"incrby") {
+            let bytes = match offset.strip_prefix(b"#") {
+                Some(fields) => parse_i64(fields).map(|fields| fields.saturating_mul(8)),
+                None => parse_i64(offset).map(|bits| bits / 8),
+            };
+            longest = longest.max(bytes.unwrap_or(0));
+        }
+    }
+    longest as usize
 }
 
 fn bitfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

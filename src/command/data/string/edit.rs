@@ -25,7 +25,8 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("append", append)
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
-        .expands()
+        // The string may be long, and move to a larger buffer.
+        .expansion(|_| usize::MAX)
         .keys(&[KEY.flags(RW | INSERT)])
         .group(CommandGroup::String)
         .since("2.0.0")
@@ -37,7 +38,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("setrange", setrange)
         .arity(4)
         .flags(WRITE | DENYOOM)
-        .expands()
+        .expansion(|args| parse_i64(&args[2]).map_or(0, |offset| offset.max(0) as usize))
         .keys(&[KEY.flags(RW | UPDATE)])
         .group(CommandGroup::String)
         .since("2.2.0")
