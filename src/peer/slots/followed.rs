@@ -306,9 +306,9 @@ fn expected_slots(table: &SlotTable, id: NodeId) -> SlotSet {
     due.union(&slots_of_stopping_owners(table)).intersection(&table.in_sync_slots(id))
 }
 
-/// Slots whose owner drains or restarts, and is still present.
+/// Slots whose owner drains, restarts or has stepped aside, and is still present.
 fn slots_of_stopping_owners(table: &SlotTable) -> SlotSet {
     table.slots_where(|range| {
-        table.owner(range.start).is_some_and(|owner| owner.is_present() && !owner.is_active())
+        table.owner(range.start).is_some_and(|owner| owner.is_present() && !owner.accepts_slots())
     })
 }
