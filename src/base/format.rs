@@ -5,7 +5,8 @@
 //!
 //! # Changing a format
 //!
-//! A released level is frozen; level 1 is that of version 1.0. `tests/persistence/formats` keeps samples of each level, and
+//! A released level is frozen. Level 2 is that of version 1.0, and level 1 that of its development versions.
+//! `tests/persistence/formats` keeps samples of each level, and
 //! fails if a sample reads differently, or if the program writes other bytes or a further variant.
 //!
 //! 1. Raise [`RELEASE_LEVEL`], at most once for each release.
@@ -27,7 +28,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 /// The newest level of this release.
-pub const RELEASE_LEVEL: u16 = 1;
+pub const RELEASE_LEVEL: u16 = 2;
 
 /// The levels that a program reads. The text form is `1-2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -173,7 +173,6 @@ fn metadata_of(member: &Member) -> NodeMetadata {
         name: member.name.clone(),
         has_dir: member.has_dir,
         levels: member.levels,
-        keeps_stopped_copies: true,
         ..Default::default()
     }
 }

@@ -3,16 +3,12 @@
 //! Neither its absence nor its return removes it from the in-sync members. Only the primary does: before it acknowledges
 //! a write, or to compare the copy after the return. So nodes may stop and start in any order without losing a copy.
 //!
-//! A node of an earlier release knows neither these changes nor that duty of a primary. So the leader first records that
-//! all members know them. It uses an agreed setting, because gossip forgets the members that have not returned.
+//! A node of format level 1 knows neither these changes nor that duty of a primary. It cannot join a cluster that uses them.
 
-use std::sync::Arc;
-
-use super::settings::SettingChanges;
 use super::{Member, SlotRange, SlotTable, TableChange};
 
-/// The kind of the agreed setting, and the name of its only entry.
-const SETTING: &str = "stopped-copies";
+/// The format level from which a cluster keeps the copies of stopped members.
+const LEVEL: u16 = 2;
 
 /// The effect of an absence or a return on the in-sync members.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,30 +18,10 @@ pub(super) enum StoppedCopies {
 }
 
 impl SlotTable {
-    /// Whether the cluster keeps the copies of stopped members in sync.
-    pub fn keeps_stopped_copies(&self) -> bool {
-        !self.settings_of(SETTING).entries.is_empty()
-    }
-
-    /// The change after which the cluster [keeps them](Self::keeps_stopped_copies); `None` if it does so already, or if
-    /// a member is not `aware` of the rule.
-    pub fn begin_keeping_stopped_copies(&self, is_aware: impl Fn(&Member) -> bool) -> Option<TableChange> {
-        if self.keeps_stopped_copies() || !self.members.iter().all(is_aware) {
-            return None;
-        }
-        let change = TableChange::SetSettings(SettingChanges {
-            kind: SETTING.to_owned(),
-            entries: vec![(SETTING.to_owned(), Some(Arc::from([])))],
-            known: self.settings_of(SETTING).version,
-        });
-        // The other settings may leave no room.
-        self.clone().apply(&change).is_ok().then_some(change)
-    }
-
     /// The form of a change that the leader proposes.
     pub fn keeping_stopped_copies(&self, change: TableChange) -> TableChange {
         match change {
-            _ if !self.keeps_stopped_copies() => change,
+            _ if self.level < LEVEL => change,
             TableChange::SetAbsent(absences) => TableChange::SetStopped(absences),
             TableChange::Resume { member, predecessor } => TableChange::Return { member, predecessor },
             _ => change,
@@ -73,15 +49,6 @@ mod tests {
     };
     use crate::cluster::slot_table::{ChangeError, MembershipState, SlotTable, TableChange};
 
-    fn cluster(count: u8, replicas: u8) -> SlotTable {
-        let mut table = replicated(count, replicas);
-        assert_eq!(table.begin_keeping_stopped_copies(|known| known.id != member(1).id), None);
-        let change = table.begin_keeping_stopped_copies(|_| true).expect("a change");
-        commit(&mut table, &change);
-        assert_eq!(table.begin_keeping_stopped_copies(|_| true), None);
-        table
-    }
-
     fn propose(table: &mut SlotTable, change: impl FnOnce(&SlotTable) -> TableChange) {
         let change = table.keeping_stopped_copies(change(table));
         commit(table, &change);
@@ -95,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_first_two_nodes_to_stop_have_all_slots_without_the_last() {
-        let mut table = cluster(3, 1);
+        let mut table = replicated(3, 1);
         let version = table.version;
         for number in [0, 1] {
             stop(&mut table, number);
@@ -113,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_stopped_copy_stays_beside_its_replacement_until_the_primary_removes_it() {
-        let mut table = cluster(3, 1);
+        let mut table = replicated(3, 1);
         let Some(stopped) = table.members.first().map(|first| first.process()) else { panic!("no member") };
         let held = table.owned_slots(stopped.id).union(&table.in_sync_slots(stopped.id));
         stop(&mut table, 0);
@@ -142,7 +109,7 @@ mod tests {
 
     #[test]
     fn stopped_copies_make_room_for_replicas_and_failed_ones_leave_at_once() {
-        let mut table = cluster(6, 3);
+        let mut table = replicated(6, 3);
         stop(&mut table, 0);
         propose(&mut table, |table| end_of_wait(table, 0));
         settle(&mut table);

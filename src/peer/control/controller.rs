@@ -129,14 +129,6 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
 /// The change that the latest table calls for, if any.
 fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     let table = Arc::clone(&node.consensus().table().borrow());
-    let peers = node.gossip().view().borrow().clone();
-    let is_aware = |member: &Member| {
-        member.id == node.id()
-            || peers.peers.get(&member.id).is_some_and(|peer| peer.metadata.keeps_stopped_copies)
-    };
-    if let Some(change) = table.begin_keeping_stopped_copies(is_aware) {
-        return Some(change);
-    }
     if !table.is_placed() {
         return Some(TableChange::Place(rebalance::place(&table)));
     }

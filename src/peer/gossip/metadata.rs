@@ -35,8 +35,6 @@ pub struct NodeMetadata {
     pub name: String,
     pub has_dir: bool,
     pub levels: FormatLevels,
-    /// Whether its program knows [that rule](crate::cluster::slot_table::SlotTable::keeps_stopped_copies).
-    pub keeps_stopped_copies: bool,
     pub table_generation: u64,
     pub table_version: u64,
     /// Not bootstrapped while the node belongs to no cluster.
@@ -76,7 +74,6 @@ impl NodeMetadata {
             text("lease", self.lease_ms.to_string()),
             text("name", self.name.clone()),
             flag("dir", self.has_dir),
-            flag("stopped-copies", self.keeps_stopped_copies),
             text("levels", self.levels.to_string()),
             text("table", format!("{}:{}", self.table_generation, self.table_version)),
             text(
@@ -142,7 +139,6 @@ impl NodeMetadata {
             "lease" => self.lease_ms = value.parse().ok()?,
             "name" => self.name = value.to_owned(),
             "dir" => self.has_dir = !value.is_empty(),
-            "stopped-copies" => self.keeps_stopped_copies = !value.is_empty(),
             "levels" => self.levels = value.parse().ok()?,
             "table" => {
                 let (generation, version) = value.split_once(':')?;
@@ -227,7 +223,6 @@ mod tests {
             name: "cache-2:6379".to_owned(),
             has_dir: true,
             levels: FormatLevels::of_release(7),
-            keeps_stopped_copies: true,
             table_generation: 2,
             table_version: 77,
             cluster: ClusterId(5),

@@ -152,7 +152,6 @@ fn the_metadata_of_a_node_is_frozen() {
         name: "first".to_owned(),
         has_dir: true,
         levels: FormatLevels::of_release(5),
-        keeps_stopped_copies: true,
         table_generation: 6,
         table_version: 7,
         cluster: ClusterId(8),
