@@ -104,14 +104,26 @@ impl LoadedSnapshot {
         if node.hub().cluster.router.is_stopped() {
             return;
         }
-        let lost = self.node.lost_slots(&node.ownership().table());
-        match self.keys.iter().filter(|(slot, _)| lost.contains(*slot)).map(|(_, keys)| keys).sum::<u64>() {
-            0 => self.file.remove(),
-            keys => self.file.keep(&format!(
+        let table = node.ownership().table();
+        let lost = self.keys_in(&self.node.lost_slots(&table));
+        let untraced = self.keys_in(&self.node.untraced_slots(&table));
+        if lost > 0 {
+            self.file.keep(&format!(
                 "the cluster did not take {} of it, because their slots went on without this node; \
                 `larder import` loads the file, also over newer values",
-                counted(keys, "key")
-            )),
+                counted(lost, "key")
+            ));
+        } else if untraced > 0 {
+            self.file.keep(&format!(
+                "the slots of {} have moved twice since; the file is needless unless `larder status` reports lost keys",
+                counted(untraced, "key")
+            ));
+        } else {
+            self.file.remove();
         }
+    }
+
+    fn keys_in(&self, slots: &SlotSet) -> u64 {
+        self.keys.iter().filter(|(slot, _)| slots.contains(*slot)).map(|(_, keys)| keys).sum()
     }
 }

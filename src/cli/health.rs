@@ -80,6 +80,8 @@ pub struct HealthReport {
     pub members: Vec<MemberHealth>,
     /// Set at a gateway port: the client port of the same node, or empty if the node has not joined.
     pub client_address: Option<String>,
+    /// The latest loss of keys within a day.
+    pub loss: Option<String>,
 }
 
 impl HealthReport {
@@ -108,7 +110,8 @@ impl HealthReport {
             })
             .collect();
         members.sort_by_key(MemberHealth::label);
-        Some(Self { health, members, client_address: fields.get("health_client_address").cloned() })
+        let client_address = fields.get("health_client_address").cloned();
+        Some(Self { health, members, client_address, loss: fields.get("health_loss").cloned() })
     }
 
     pub fn member(&self, id: &str) -> Option<&MemberHealth> {
@@ -125,6 +128,9 @@ impl HealthReport {
         if !self.members.is_empty() {
             let failures = counted(*survivable_failures as u64, "more failure");
             text += &line("survives", &format!("{failures} of a node"));
+        }
+        if let Some(loss) = &self.loss {
+            text += &line("lost", loss);
         }
         for member in &self.members {
             if let Some(downtime) = member.downtime(now_ms) {

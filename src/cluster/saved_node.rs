@@ -23,19 +23,25 @@ pub struct SavedNode {
 }
 
 impl SavedNode {
-    /// The slots whose keys may be left only in this snapshot, by the `table` that lists the next process.
+    /// The slots of this snapshot that have started empty since, by the `table` that lists the next process.
     pub fn lost_slots(&self, table: &SlotTable) -> SlotSet {
         let emptied = table.slots_where(|range| range.epoch > self.table.version && range.continues == 0);
-        let mut lost = SlotSet::from_ranges(&self.complete).intersection(&emptied);
+        let held = SlotSet::from_ranges(&self.complete).union(&self.table.owned_slots(self.id));
+        held.intersection(&emptied).without(&table.in_sync_slots(self.id))
+    }
+
+    /// Its own slots that `table` does not show to continue. A table knows only the last change of the owner, so a slot
+    /// that has moved twice may have started empty or not.
+    pub fn untraced_slots(&self, table: &SlotTable) -> SlotSet {
         let is_own = |range: &SlotRange| table.index_of(self.id) == Some(usize::from(range.owner));
+        let mut untraced = SlotSet::default();
         for saved in self.table.owned_ranges(self.id) {
-            // The table knows only the last change of the owner, so a slot that has moved twice may have started empty.
             let continued = table.slots_where(|range| {
                 range.continues == saved.epoch || range.epoch == saved.epoch && is_own(range)
             });
-            lost = lost.union(&SlotSet::from_ranges(&[(saved.start, saved.end)]).without(&continued));
+            untraced = untraced.union(&SlotSet::from_ranges(&[(saved.start, saved.end)]).without(&continued));
         }
-        lost.without(&table.in_sync_slots(self.id))
+        untraced.without(&table.in_sync_slots(self.id))
     }
 
     /// The format level, a colon and hexadecimal digits, because tools print the auxiliary fields of a file.

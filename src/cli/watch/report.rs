@@ -26,6 +26,8 @@ pub fn health(overview: &Overview) -> HealthReport {
         shortfall: None,
     };
     HealthReport {
+        // The overview has it among its checks.
+        loss: None,
         health: Health {
             verdict: overview.health,
             reason: overview.reason.clone(),

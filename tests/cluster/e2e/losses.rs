@@ -106,6 +106,8 @@ fn a_loss_at_the_start_is_counted_and_stays_in_the_status_over_a_restart() {
         status.contains("Lost keys: ") && status.contains(LOSS) && !status.contains("more time"),
         "{status}"
     );
+    let status = larder(cluster.address(0), &["cluster", "status"]).all();
+    assert!(status.contains(LOSS), "{status}");
     assert_eq!(page_overview(http_port(&cluster)).checks[0].subject, "Lost keys");
     assert_eq!(
         [LAST_LOSS, "larder_cluster_slots_lost_total"].map(|name| metric(&cluster, name)),

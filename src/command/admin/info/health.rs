@@ -4,6 +4,7 @@
 use crate::cluster::forecast::Shortfall;
 use crate::cluster::slot_table::Member;
 use crate::command::admin::info::{InfoContext, InfoText};
+use crate::hub::overview::checks::check_losses;
 
 pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let cx = &context.cx;
@@ -14,6 +15,9 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("health_survivable_failures", health.survivable_failures);
     if !cx.hub.cluster.is_enabled() {
         return;
+    }
+    if let Some(loss) = check_losses(&cx.hub.events.recent(), cx.now_ms) {
+        text.field("health_loss", loss.finding);
     }
     let view = cx.hub.cluster.router.view();
     let address = |member: &Member| {
