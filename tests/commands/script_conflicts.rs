@@ -126,15 +126,16 @@ fn the_memory_of_other_scripts_takes_no_room() {
     const READ: &str = "redis.call('INCR', 'begun') return #redis.call('GET', 'large')";
     let server = Server::start(&["--threads", "1", "--lua-memory-limit", "16mb"]);
     let mut client = server.connect();
-    client.check_all("SETRANGE large 9999999 x => 10000000\nSETRANGE other 7499999 x => 7500000");
+    // A value counts twice while it is read, so either fits, but not beside the other.
+    client.check_all("SETRANGE large 6999999 x => 7000000\nSETRANGE other 7499999 x => 7500000");
     // The first write keeps each script on the worker, and so in one interpreter.
     let keep = "redis.call('INCR', 'begun') kept = redis.call('GET', 'other')";
     assert!(!client.cmd(&["EVAL", &format!("local kept {keep}"), "0"]).is_error());
-    assert_eq!(client.cmd(&["EVAL", READ, "0"]).to_string(), "10000000");
+    assert_eq!(client.cmd(&["EVAL", READ, "0"]).to_string(), "7000000");
     for (name, body) in [("keep", keep), ("read", READ)] {
         let library =
             format!("#!lua name={name}\nlocal kept redis.register_function('{name}', function() {body} end)");
         assert_eq!(client.cmd(&["FUNCTION", "LOAD", &library]).text(), name);
     }
-    client.check_all("FCALL keep 0 => nil\nFCALL read 0 => 10000000");
+    client.check_all("FCALL keep 0 => nil\nFCALL read 0 => 7000000");
 }

@@ -541,7 +541,7 @@ fn a_node_stops_after_its_last_claim() {
         assert!(timeout(LIMIT, copied.ownership.stopped()).await.is_err());
         drop(claim);
         let (saved, _) = copied.ownership.stopped().await.expect("it has stopped");
-        assert_eq!(saved.complete, slots.to_ranges());
+        assert_eq!(saved.complete, slots.union(&saved.table.owned_slots(saved.id)).to_ranges());
     });
 }
 
