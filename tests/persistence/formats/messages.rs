@@ -23,6 +23,7 @@ use larder::hub::pubsub::forward::{ForwardQueues, Records};
 use larder::peer::gossip::codec;
 use larder::peer::gossip::metadata::{self, NodeMetadata};
 use larder::peer::raft::{RaftMessage, RaftReply, StoredState};
+use larder::peer::rpc::abridged;
 use larder::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use larder::peer::transport::frame::{HEADER_BYTES, LinkClass, PeerHello, Reassembler, fragments};
 use larder::peer::transport::noise::{self, ClusterSecret, OPENING_BYTES, Secrets};
@@ -73,6 +74,19 @@ fn requests_and_responses_are_frozen() {
     check_postcard::<StoredLibrary>("function-library");
     check_postcard::<Report>("report");
     check_postcard::<Vec<WaitRow>>("report-waits");
+}
+
+#[test]
+fn an_abridged_slot_table_is_frozen() {
+    let mut table = all_variants::<SlotTable>().remove(0);
+    for settings in table.settings.values_mut() {
+        settings.entries.insert("large".to_owned(), vec![0; 4096].into());
+        settings.version = table.version;
+    }
+    check_messages("slot-table-abridged", &[abridged::encode(&table, Some(table.full_version()))], |bytes| {
+        let encoded = bytes.strip_prefix(abridged::ABRIDGED)?;
+        meaning(&postcard::from_bytes::<(SlotTable, Vec<String>)>(encoded).ok()?)
+    });
 }
 
 #[test]
