@@ -232,6 +232,7 @@ impl Replication {
         self.detached.contains(slot) && self.note_missed(slot)
     }
 
+    /// Records that a write to a slot has not reached its detached copy. Returns false if there is no such copy any more.
     #[cold]
     fn note_missed(&self, slot: Slot) -> bool {
         let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();

@@ -75,7 +75,8 @@ fn copies_of_running_nodes_exit_and_harm_nothing() {
     assert_eq!(cluster.members(0), members);
 }
 
-/// Of two nodes, one is the only voter, so its copy has a quorum. The other one has no slot table in its directory.
+/// A cluster of two nodes has one voter, so a process with a copy of that node's directory is a quorum on its own.
+/// The directory of the other node has no slot table.
 #[test]
 fn copies_of_the_only_voter_and_of_a_node_without_a_vote_exit() {
     let mut cluster = filled(2, &[]);

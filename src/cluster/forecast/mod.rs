@@ -152,6 +152,7 @@ impl Situation<'_> {
         waits(Awaited::Replicas, format!("{} too few replicas in sync", with_verb(&lacking, "has", "have")))
     }
 
+    /// The first reason why some member could not stop now without harm.
     fn harm_of_any_stop(&self) -> Option<Obstacle> {
         let members = &self.table.members;
         if let Some(away) = members.iter().find(|member| !member.is_active() || !self.is_up(member)) {

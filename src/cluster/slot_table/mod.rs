@@ -291,7 +291,7 @@ impl SlotTable {
         self.generation.recoveries()
     }
 
-    /// Whether an epoch has begun before the last recovery.
+    /// Whether a slot with this [epoch](SlotRange::epoch) got its owner before the last `CLUSTER RECOVER`.
     pub fn predates_recovery(&self, epoch: u64) -> bool {
         self.version.saturating_sub(epoch) >= VERSIONS_PER_GENERATION
     }

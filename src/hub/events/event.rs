@@ -45,7 +45,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Whether clients or a bad network can cause many of them, or no other kind may displace them.
+    /// Whether the log bounds this kind separately: it can come in floods, or is too important to be displaced by others.
     fn has_own_limit(self) -> bool {
         matches!(
             self,

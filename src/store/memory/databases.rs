@@ -11,8 +11,10 @@
 //!
 //! A database that grows fast can displace all keys that a node may evict, before the primaries of its copies have made
 //! room. The node then *overdraws* its limit for a while, and does not refuse writes. It overdraws most for the copy of a
-//! database, so the copies of hash slots fail first, and free their memory. If any key may be evicted, its own clients overdraw
-//! further still. That takes no more memory, because each of their writes evicts the key of the one before.
+//! database, so the copies of hash slots fail first, and free their memory.
+//!
+//! Under an `allkeys` policy, the writes of clients have a still larger overdraft, so that they do not get `OOM`. They do not
+//! use it up, because each write evicts the key of the previous one.
 
 use std::sync::atomic::Ordering;
 

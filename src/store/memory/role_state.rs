@@ -34,7 +34,7 @@ pub(in crate::store) struct Roles {
     /// Unix time of the first refused copy, and of the last one.
     pub(super) crowded_since_ms: AtomicU64,
     pub(super) refused_ms: AtomicU64,
-    /// The cluster has fewer nodes than it had.
+    /// Whether fewer members are present than the cluster once had. New copies then wait longer before they evict keys.
     pub(super) is_node_missing: AtomicBool,
 }
 

@@ -80,7 +80,7 @@ pub struct Host {
     pub has_left: bool,
     /// The node's id, also while the process is down.
     pub known_as: Option<NodeId>,
-    /// Whether another machine has a copy of its directory, or the original. Only then may its process fail.
+    /// Whether another machine has a directory with the same node id. Only then may this process exit with an error.
     pub has_double: bool,
     /// The reason with which its last process has failed.
     pub failure: Option<String>,

@@ -1,4 +1,4 @@
-//! Links between two of three or four nodes that stay cut, while clients read and write at every node.
+//! The link between two nodes stays cut, in a cluster of three or four. Clients read and write at every node.
 
 use crate::faults::heal;
 use crate::{SETTLE_MS, World, case_of};
