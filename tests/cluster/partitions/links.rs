@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use larder::hub::overview::model::Overview;
 
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, PATIENT_TIMEOUT_MS, PEER_PORT};
+use crate::support::frame::Frame;
 use crate::support::namespaces::{self, Network};
 use crate::support::overview::overview;
 use crate::support::{http, tool};
@@ -100,6 +102,16 @@ impl Nodes {
         ["EVAL", body, "1", &key].map(str::to_owned).into()
     }
 
+    /// The first reply to a read at a node's gateway that is no error.
+    fn read(&self, node: usize, words: &[&str]) -> Frame {
+        let mut reply = Frame::Null;
+        self.cluster.wait("the gateway answers", || {
+            reply = self.gateway(node).cmd(words);
+            !reply.is_error()
+        });
+        reply
+    }
+
     /// Waits until one of the `suspects` has stepped aside, and all nodes name the link. Returns that node.
     fn wait_until_healed(&self, suspects: &[usize], link: &str) -> usize {
         let mut aside = 0;
@@ -150,7 +162,20 @@ impl Nodes {
     }
 }
 
-/// Cuts the link between the leader and another node.
+/// The values that a counter may have after this reply to an increment.
+fn possible_counts(before: i64, reply: &Frame) -> RangeInclusive<i64> {
+    match reply {
+        Frame::Integer(count) if *count == before + 1 => *count..=*count,
+        Frame::Error(text) if text.contains("may or may not have been executed") => before..=before + 1,
+        Frame::Error(text) if text.starts_with("CLUSTERDOWN ") => before..=before,
+        _ => panic!("the counter was {before}, and the reply is {reply}"),
+    }
+}
+
+/// Cuts the link between the leader and another node, and sends a script and a purge into it.
+///
+/// Either end may step aside. If it is not the node of the purge's gateway, the purge is repeated at the new owners, and
+/// succeeds unless its hold ends first.
 fn cut(break_link: fn(&Network, &[usize], &[usize])) {
     let Some(nodes) = Nodes::start() else { return };
     let leader = nodes.cluster.leader();
@@ -160,21 +185,43 @@ fn cut(break_link: fn(&Network, &[usize], &[usize])) {
     let script = nodes.script_at(other, "return redis.call('INCR', KEYS[1])");
     let mut scripting = nodes.gateway(one);
     let mut purging = nodes.gateway(other);
+    nodes.cluster.wait("the keys of the purge are written", || nodes.all_keys_give(0, "SET old:{} v", "OK"));
     // The links are open when they fall silent.
-    nodes.cluster.wait("the script runs", || !scripting.cmd(&script).is_error());
+    let mut count = Frame::Null;
+    nodes.cluster.wait("the script runs", || {
+        count = scripting.cmd(&script);
+        !count.is_error()
+    });
     nodes.cluster.wait("PURGE runs", || !purging.line("PURGE PREFIX none:").is_error());
 
     break_link(&nodes.network, &[one], &[other]);
     scripting.send(&script);
-    purging.send_line("PURGE PREFIX none:");
+    purging.send_line("PURGE PREFIX old:");
     let link = format!("{} and {} cannot reach each other", nodes.name(one), nodes.name(other));
     let aside = nodes.wait_until_healed(&ends, &link);
-    assert!(scripting.receive().is_error() && purging.receive().is_error());
-    assert_eq!(nodes.readiness(aside), [false; 2]);
-    assert_eq!(nodes.overview(aside).health, Verdict::Down);
+    let counts = possible_counts(count.integer(), &scripting.receive());
+    let purge = purging.receive();
+    say(&format!("{} has stepped aside, and the purge has the reply {purge}", nodes.name(aside)));
+    let is_purged = match &purge {
+        Frame::Integer(keys) if *keys <= KEYS as i64 => true,
+        Frame::Error(text) if text.starts_with("CLUSTERDOWN ") => false,
+        _ => panic!("the reply to the purge is {purge}"),
+    };
+    let check_effects = |node: usize| {
+        let count: i64 = nodes.read(node, &["GET", &script[3]]).text().parse().expect("a number");
+        assert!(counts.contains(&count), "the counter is {count}, and not in {counts:?}");
+        let left = nodes.read(node, &["KEYS", "old:*"]);
+        assert!(!is_purged || left.items().is_empty(), "the purge has left {left}");
+    };
+    check_effects((aside + 1) % ALL.len());
+    nodes.cluster.wait("the node that has stepped aside is not ready", || {
+        nodes.readiness(aside) == [false; 2] && nodes.overview(aside).health == Verdict::Down
+    });
 
     nodes.network.heal();
     nodes.wait_for_return(aside);
+    // The old copies of that node must bring no key back.
+    check_effects(aside);
 }
 
 #[test]
