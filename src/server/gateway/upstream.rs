@@ -224,6 +224,11 @@ impl Upstream {
         state.in_flight_bytes > max_bytes || state.in_flight.len() >= GATEWAY_UPSTREAM_REQUESTS
     }
 
+    /// Whether it is full, and has been silent for so long that it may never have room again.
+    pub fn is_jammed(&self, max_bytes: usize) -> bool {
+        self.state.borrow().is_overdue && self.is_full(max_bytes)
+    }
+
     /// Whether another client may send a script behind the pending ones: they are few, and the last reply, or
     /// the first of them, is recent.
     pub fn is_responsive(&self, now_ns: u64) -> bool {

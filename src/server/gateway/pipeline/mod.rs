@@ -482,7 +482,7 @@ impl Pipeline {
     }
 
     /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot has no usable
-    /// owner.
+    /// owner, or if the upstream is jammed.
     fn send_part(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -512,7 +512,6 @@ impl Pipeline {
             }
             return false;
         };
-        context.worker.state.stats.gateway_remote.add(1);
         let key = UpstreamKey { address, proto, database: part.target.database() };
         if kind == RequestKind::Blocking {
             self.send_blocking(context, key, part);
@@ -520,11 +519,16 @@ impl Pipeline {
             self.send_watch(context, key, part);
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
+            if upstream.is_jammed(self.backlog_bytes) {
+                part.state = PartState::Unsent;
+                return false;
+            }
             if kind == RequestKind::Script {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }
+        context.worker.state.stats.gateway_remote.add(1);
         true
     }
 

@@ -24,7 +24,8 @@ impl Pipeline {
                 && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
     }
 
-    /// Whether the necessary upstreams accept more requests.
+    /// Whether the necessary upstreams accept more requests. A read does not wait for a jammed one: it stays unsent, and
+    /// its retry can take a detour.
     pub(super) fn has_room(
         &mut self,
         context: &GatewayContext<'_>,
@@ -32,12 +33,17 @@ impl Pipeline {
         proto: Proto,
         plan: &GatewayPlan,
     ) -> bool {
+        let is_read = matches!(
+            plan,
+            GatewayPlan::Forward { writes: false, .. } | GatewayPlan::Split { writes: false, .. }
+        );
         let mut takes_more = |target: PartTarget, kind: RequestKind| {
             let member =
                 target.member(view).filter(|member| member.id != view.node_id && member.is_present());
             !member.is_some_and(|member| {
                 let key = UpstreamKey { address: member.peer_address, proto, database: target.database() };
-                self.upstream_for(context.upstreams, key, kind).is_full(self.backlog_bytes)
+                let upstream = self.upstream_for(context.upstreams, key, kind);
+                upstream.is_full(self.backlog_bytes) && !(is_read && upstream.is_jammed(self.backlog_bytes))
             })
         };
         match plan {

@@ -1,6 +1,6 @@
 //! Blocking commands through the gateway, with keys on any node, also during migrations.
 
-use super::{CROSSSLOT, connect, key_of, list, start};
+use super::{CROSSSLOT, LONG_HOLD, connect, key_of, list, start};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
@@ -230,7 +230,7 @@ fn blocked_clients_follow_migrated_slots() {
 /// BLPOP may already have popped an element. XREAD only reads, so it continues at the next owner.
 #[test]
 fn only_blocked_writes_get_an_error_if_the_owner_fails() {
-    let mut cluster = start(SHORT_TIMEOUT);
+    let mut cluster = start(&[SHORT_TIMEOUT, LONG_HOLD].concat());
     let keys = [key_of(&cluster, 2), format!("{{{}}}:s", key_of(&cluster, 2))];
     let mut clients: Vec<Client> = (0..2).map(|_| connect(&cluster, 0)).collect();
     clients[0].send_line(&format!("BLPOP {} 0", keys[0]));

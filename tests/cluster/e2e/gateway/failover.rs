@@ -4,14 +4,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{Cluster, connect, key_of, list, start};
+use super::{Cluster, LONG_HOLD, connect, key_of, list, start};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::SHORT_TIMEOUT;
 use crate::support::server::{SetOnDrop, steady};
 use larder::base::slot::slot_of;
 
-/// On a busy machine, a failover may take longer than the default allows.
-const LONG_HOLD: &[&str] = &["--gateway-hold-timeout", "25000"];
 /// Pause of a client after each round, which leaves the processors to the servers.
 const PAUSE: Duration = Duration::from_millis(5);
 const MAY_HAVE_RUN: &str = "may or may not have been executed";

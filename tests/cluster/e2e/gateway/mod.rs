@@ -35,6 +35,8 @@ use std::process::Command;
 
 const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;
+/// On a busy machine, a failover may take longer than the default allows.
+const LONG_HOLD: &[&str] = &["--gateway-hold-timeout", "25000"];
 /// Reply if the keys of a request have different slots.
 const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {x}, \
      or use a database from 1 to 15";
@@ -73,8 +75,14 @@ fn connect(cluster: &Cluster, number: usize) -> Client {
 
 /// The node that owns a key's slot, according to node 0.
 fn owner(cluster: &Cluster, key: &str) -> SocketAddr {
-    // EXISTS accepts a key of any type.
-    match cluster.connect(0).cmd(&["EXISTS", key]) {
+    let mut reply = Frame::Null;
+    // With a short timeout, the lease may expire for a moment on a busy machine.
+    cluster.wait("the first node has a lease", || {
+        // EXISTS accepts a key of any type.
+        reply = cluster.connect(0).cmd(&["EXISTS", key]);
+        !reply.to_string().starts_with("-CLUSTERDOWN ")
+    });
+    match reply {
         Frame::Error(text) if text.starts_with("MOVED ") => {
             text.rsplit(' ').next().and_then(|address| address.parse().ok()).expect("an address")
         }

@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 
-use super::{METRICS_PORT, connect, key_of, list, owner, start_measured};
-use crate::support::client::encode;
+use larder::base::limits::BACKLOG_MAX_BYTES;
+
+use super::{METRICS_PORT, connect, key_of, list, metric, owner, start_measured};
+use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
 use crate::support::http;
 
@@ -132,20 +134,62 @@ fn a_read_passes_the_write_of_another_client_that_waits_for_a_suspended_replica(
     assert!(info.contains("connected_slaves:1\r\n"), "the read has waited for the removal of the replica");
 }
 
+/// Suspends node 1 while `send` sends requests for its key to the first gateway, and until a replica has answered another
+/// client. Checks the `replies` to these requests, and returns the statistics of the commands at all nodes.
+///
+/// A busy machine may stretch the pause until the gateway closes the link. That attempt does not count.
+fn send_during_pause(cluster: &Cluster, send: impl Fn(&mut Client, &str), replies: &[&str]) -> String {
+    let key = key_of(cluster, 1);
+    let mut client = connect(cluster, 0);
+    // The reply to a conditional write waits for the replica.
+    assert!(!client.line(&format!("SET {{{key}}}other value NX")).is_error());
+    let mut received = Vec::new();
+    cluster.wait("a replica answers before the link to the primary times out", || {
+        // This opens the link.
+        client.cmd(&["DEL", &key]);
+        for number in 0..3 {
+            cluster.connect(number).check("CONFIG RESETSTAT", "OK");
+        }
+        let forwarded = || metric(cluster, r#"larder_gateway_requests_total{where="remote"}"#);
+        let before = forwarded();
+        cluster.signal(1, "STOP");
+        // This write fails if the link does.
+        let mut probe = connect(cluster, 0);
+        probe.send(&["SET", &format!("{{{key}}}probe"), "value"]);
+        cluster.wait("the first write is forwarded", || forwarded() > before);
+        send(&mut client, &key);
+        cluster.wait("the requests are forwarded", || forwarded() > before + replies.len());
+        connect(cluster, 0).check(&format!("GET {{{key}}}other"), "\"value\"");
+        cluster.signal(1, "CONT");
+        received = replies.iter().map(|_| client.reply().to_string()).collect();
+        !probe.reply().is_error()
+    });
+    assert_eq!(received, replies);
+    [0, 1, 2].map(|number| cluster.connect(number).line("INFO commandstats").text()).concat()
+}
+
+/// The gateways of this cluster wait for a silent link for a second. A failover still takes longer than the timeout of a link.
+fn start_for_pauses() -> Cluster {
+    start_measured(&["--cluster-node-timeout", "16000"])
+}
+
+/// A slow read may be the reason for the silence. A replica may lack a write that the primary has acknowledged.
 #[test]
-fn a_slow_read_runs_once() {
-    let cluster = start_measured(&[]);
-    let key = key_of(&cluster, 1);
-    let mut client = connect(&cluster, 0);
-    client.check(&format!("HSET {key} field value"), "1");
-    cluster.signal(1, "STOP");
-    client.send(&["HGETALL", &key]);
-    // This read gets its answer only after the link has been silent for long.
-    connect(&cluster, 0).check(&format!("HGET {key} field"), "\"value\"");
-    cluster.signal(1, "CONT");
-    client.expect(r#"["field", "value"]"#);
-    let calls = [0, 1, 2].map(|number| cluster.connect(number).line("INFO commandstats").text());
-    let rows: Vec<&str> =
-        calls.iter().flat_map(|text| text.lines()).filter(|row| row.contains("hgetall:")).collect();
-    assert!(matches!(rows[..], [row] if row.contains(":calls=1,")), "{rows:?}");
+fn slow_reads_and_those_behind_a_write_run_once_at_the_primary() {
+    let send = |client: &mut Client, key: &str| {
+        client.send_raw(format!("SET {key} new\r\nSTRLEN {key}\r\n").as_bytes());
+    };
+    let cluster = start_for_pauses();
+    let behind_write = send_during_pause(&cluster, send, &["OK", "3"]);
+    let slow = send_during_pause(&cluster, |client, key| client.send(&["HGETALL", key]), &["[]"]);
+    for (statistics, command) in [(behind_write, "strlen:"), (slow, "hgetall:")] {
+        let rows: Vec<&str> = statistics.lines().filter(|row| row.contains(command)).collect();
+        assert!(matches!(rows[..], [row] if row.contains(":calls=1,")), "{rows:?}");
+    }
+}
+
+#[test]
+fn a_read_passes_writes_that_fill_the_link_to_a_suspended_node() {
+    let value = "x".repeat(BACKLOG_MAX_BYTES);
+    send_during_pause(&start_for_pauses(), |client, key| client.send(&["SET", key, &value]), &["OK"]);
 }

@@ -165,3 +165,18 @@ fn no_write_is_lost_while_its_key_is_renamed() {
     assert_eq!(found.len(), written, "each element is found once");
     assert_eq!(found.iter().collect::<BTreeSet<_>>().len(), written);
 }
+
+/// After the failover, it could overwrite what the client has written over its next connection.
+#[test]
+fn a_held_rename_ends_when_its_client_leaves() {
+    let mut cluster = start(&[]);
+    let [source, destination] = [0, 2].map(|number| key_of(&cluster, number));
+    let mut client = connect(&cluster, 0);
+    client.check(&format!("SET {source} old"), "OK");
+    cluster.kill(2);
+    client.send(&["RENAME", &source, &destination]);
+    client.shutdown_write();
+    let reply = client.reply().to_string();
+    assert!(reply.starts_with("-TRYAGAIN "), "{reply}");
+    cluster.connect(0).check(&format!("GET {source}"), "\"old\"");
+}
