@@ -34,7 +34,8 @@ fn stop(cluster: &mut Cluster, node: usize) {
 /// The slots gather on the last node that stops. The deletion misses the copy of the first one.
 #[test]
 fn two_nodes_that_have_stopped_first_serve_all_keys_without_the_last() {
-    let mut cluster = start("1", "4", SHORT_TIMEOUT);
+    // The waits for the first two nodes must not end, however slow the machine is.
+    let mut cluster = start("1", "600", SHORT_TIMEOUT);
     let mut client = gateway(&cluster, 1);
     for (db, letter) in (0..DATABASES).zip('a'..) {
         client.check(&format!("SELECT {db}"), "OK");
@@ -56,8 +57,9 @@ fn two_nodes_that_have_stopped_first_serve_all_keys_without_the_last() {
     stop(&mut cluster, 1);
     stop(&mut cluster, 2);
 
+    // The last node had no quorum to record its stop, so the next leader decides on its wait.
     for node in [0, 1] {
-        cluster.run(node, 3);
+        cluster.run_with_flags(node, 3, &["--cluster-restart-grace", "4", "--cluster-failure-grace", "4"]);
     }
     cluster.wait_ok();
     assert_equal(&contents(&mut gateway(&cluster, 0), DATABASES), &expected);
@@ -67,14 +69,14 @@ fn two_nodes_that_have_stopped_first_serve_all_keys_without_the_last() {
 #[test]
 fn a_node_is_waited_for_while_it_loads() {
     const KEYS: usize = 3_600;
-    let mut cluster = start("0", "4", SHORT_TIMEOUT);
+    let mut cluster = start("0", "7", SHORT_TIMEOUT);
     let mut rng = Rng::seeded(1);
     // Progress is counted in sections of a megabyte, after compression.
     let mut value = || (0..625).map(|_| format!("{:016x}", rng.next_u64())).collect::<String>();
     cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), value())));
     cluster.stop_together(&[0, 1, 2]);
 
-    cluster.run_with_flags(2, 3, &["--debug-load-delay", "9000"]);
+    cluster.run_with_flags(2, 3, &["--debug-load-delay", "12000"]);
     cluster.wait("the load has begun", || cluster.output().contains("loading "));
     for node in [0, 1] {
         cluster.run(node, 3);
