@@ -88,6 +88,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     let hub = build(store);
     let refused = upgrade::restore_parameters(&hub.config, &inherited.parameters);
     hub.persistence.status().upgrade = inherited.failure.or(refused).map(Err);
+    hub.persistence.status().is_upgraded = inherited.users.is_some();
     let config = hub.config.load();
     rule_sources::load(&hub, inherited.rules)?;
     let reload = security::start(&hub, inherited.users)?;

@@ -99,7 +99,7 @@ impl Hub {
         let config = self.config.load();
         let is_wanted = match self.persistence.status().ending {
             // A node without `dir` restarts as a new one, which cannot use the keys.
-            Ending::Upgrade { through_memory: true } if !self.cluster.is_enabled() => return true,
+            Ending::Upgrade { through_memory: true, .. } if !self.cluster.is_enabled() => return true,
             Ending::Upgrade { .. } | Ending::Save => true,
             Ending::Configured => config.save_on_shutdown,
             Ending::NoSave => false,

@@ -67,6 +67,8 @@ pub struct PersistenceStatus {
     pub requested_upgrade: Option<UpgradeRequest>,
     /// The plan for the last requested upgrade, or the reason why it was refused.
     pub upgrade: Option<Result<String, String>>,
+    /// An upgrade has started this program.
+    pub is_upgraded: bool,
     /// Clients that get a snapshot over their connection, or are about to.
     pub receivers: Vec<Arc<SnapshotReceiver>>,
     /// Unix ms at which a replica last left before it had loaded a snapshot for Redis 7.4.
@@ -149,6 +151,7 @@ pub enum Ending {
     /// The program is replaced. The keys go through memory, or else through `dir`.
     Upgrade {
         through_memory: bool,
+        is_forced: bool,
     },
 }
 

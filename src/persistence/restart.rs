@@ -234,7 +234,7 @@ pub fn end(
     let listeners = wait_for_clients();
     jobs.stop();
     let ending = hub.persistence.status().ending;
-    let Ending::Upgrade { through_memory } = ending else { return save_file() };
+    let Ending::Upgrade { through_memory, .. } = ending else { return save_file() };
     let in_memory =
         (saves() && through_memory).then(|| upgrade::save_in_memory(hub, options)).and_then(|saved| {
             saved

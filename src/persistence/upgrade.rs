@@ -143,7 +143,7 @@ impl Program {
             }
         };
         Ok((
-            Ending::Upgrade { through_memory: needed <= free },
+            Ending::Upgrade { through_memory: needed <= free, is_forced: request.is_forced },
             format!("upgrading to {}: {way}", version.trim()),
         ))
     }

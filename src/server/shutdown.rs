@@ -96,7 +96,8 @@ pub async fn leave_cluster(hub: &Hub) {
     if !hub.cluster.is_enabled() || time_limit.is_zero() || hub.persistence.has(Restriction::Loading) {
         return;
     }
-    let is_in_memory = hub.persistence.status().ending == Ending::Upgrade { through_memory: true };
+    let is_in_memory =
+        matches!(hub.persistence.status().ending, Ending::Upgrade { through_memory: true, .. });
     let step = hub.step_of_shutdown(hub.keeps_keys_at_shutdown(), is_in_memory);
     let restarts = matches!(step, Step::Restart(_));
     // A signal cannot be refused. The end of a whole cluster is no fault.
@@ -115,13 +116,16 @@ pub async fn leave_cluster(hub: &Hub) {
     tokio::select! {
         biased;
         () = hub.shutdown_signal.wait_requested(ShutdownMode::Immediate) => {}
-        () = hub.shutdown_signal.wait_aborted() => match hub.cluster.request(AdminRequest::Undrain(None)) {
-            // The node logs the result.
-            Ok(_) => {}
-            Err(reason) => warn!("cannot cancel the drain: {reason}"),
+        () = hub.shutdown_signal.wait_aborted() => {}
+        // The node logs the result. It ends the drain itself before this time, unless its thread is delayed.
+        ended = timeout(time_limit, outcome) => if ended.is_err() {
+            hub.cancel_upgrade_that_loses_keys();
         },
-        // The node logs the result.
-        _ = timeout(time_limit, outcome) => {}
+    }
+    if hub.shutdown_signal.requested().is_none()
+        && let Err(reason) = hub.cluster.request(AdminRequest::Undrain(None))
+    {
+        warn!("cannot cancel the drain: {reason}");
     }
 }
 

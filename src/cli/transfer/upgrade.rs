@@ -1,4 +1,5 @@
-//! `larder upgrade`: asks a server to replace its program, and waits until the new one has loaded the keys.
+//! `larder upgrade`: asks a server to replace its program, and waits until the new one has loaded the keys. A cluster
+//! node must also be ready, so that a loop over the nodes does not take the next one too early.
 
 use std::thread;
 use std::time::Duration;
@@ -17,6 +18,8 @@ const POLL: Duration = Duration::from_millis(20);
 const SILENCE_MAX_MS: u64 = 600_000;
 /// Longest time in which its port may be closed.
 const CLOSED_MAX_MS: u64 = 60_000;
+/// Longest time from the end of the load until a cluster node is ready.
+const REJOIN_MAX_MS: u64 = 600_000;
 
 pub(super) fn run(server: &ServerTarget, force: bool, report: Report<'_>) -> anyhow::Result<String> {
     let info = |link: &mut ServerConnection| link.call_fields(&["INFO", "server", "persistence"]);
@@ -30,6 +33,7 @@ pub(super) fn run(server: &ServerTarget, force: bool, report: Report<'_>) -> any
     let mut timer = ProgressTimer::new(clock.wall_ms());
     let mut answered_ms = clock.wall_ms();
     let mut has_plan = false;
+    let mut loaded_ms = None;
     loop {
         thread::sleep(POLL);
         let fields = match ServerConnection::open(&patient).and_then(|mut link| info(&mut link)) {
@@ -56,6 +60,17 @@ pub(super) fn run(server: &ServerTarget, force: bool, report: Report<'_>) -> any
                 report(&format!("loading: {} %", field(&fields, "loading_loaded_perc")));
             }
         } else if field(&fields, "run_id") != old_id {
+            if let Some(reason) = fields.get("upgrade_not_ready") {
+                if answered_ms >= *loaded_ms.get_or_insert(answered_ms) + REJOIN_MAX_MS {
+                    bail!(
+                        "the new program runs, but the node is not ready: {reason}; see `larder cluster status`"
+                    );
+                }
+                if timer.has_elapsed(answered_ms) {
+                    report(&format!("not ready: {reason}"));
+                }
+                continue;
+            }
             let version = field(&fields, "larder_version");
             let keys = counted(field(&fields, "rdb_last_load_keys_loaded").parse().unwrap_or(0), "key");
             return Ok(format!("upgraded to larder {version} with {keys}\n"));

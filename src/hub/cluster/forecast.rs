@@ -9,7 +9,11 @@ use crate::cluster::forecast::{KeyCount, Obstacle, Situation, Step};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{Member, MembershipState, SlotTable};
 use crate::hub::Hub;
-use crate::hub::cluster::{NodeStatus, node_memory};
+use crate::hub::cluster::{NodeState, NodeStatus, node_memory};
+use crate::hub::persistence::Ending;
+
+const DRAIN_UNFINISHED: &str = "the drain has not finished, so the node keeps its keys and goes on; check the other nodes \
+    and cluster-drain-timeout, or use UPGRADE FORCE";
 
 impl NodeStatus {
     /// The members of a table that this node does not hear.
@@ -63,6 +67,39 @@ impl Hub {
             Step::Drain(id)
         } else {
             Step::Discard(id)
+        }
+    }
+
+    /// Aborts an upgrade whose drain has ended too early, unless it is forced. A signal cannot be refused in this way,
+    /// because its sender would kill the process.
+    pub fn cancel_upgrade_that_loses_keys(&self) {
+        let view = self.cluster.router.view();
+        let may_cancel = |ending| matches!(ending, Ending::Upgrade { is_forced: false, .. });
+        let ending = self.persistence.status().ending;
+        if !may_cancel(ending)
+            || self.keeps_keys_at_shutdown()
+            || view.table.owned_slots(view.node_id).is_empty()
+            || self.forecast(Step::Discard(view.node_id)).is_none()
+        {
+            return;
+        }
+        let mut status = self.persistence.status();
+        // A signal may have changed the ending since.
+        if may_cancel(status.ending) && self.shutdown_signal.abort() {
+            status.ending = Ending::Configured;
+            status.upgrade = Some(Err(DRAIN_UNFINISHED.to_owned()));
+            drop(status);
+            tracing::warn!("no upgrade: {DRAIN_UNFINISHED}");
+        }
+    }
+
+    /// The reason why a rollout must still wait for this cluster node: it does not serve, or its start is not complete.
+    pub fn reason_to_wait(&self) -> Option<String> {
+        let status = self.cluster.status();
+        match status.state(self.cluster.router.is_leased(self.clock.boot_ns())) {
+            (NodeState::Serving, _) => status.awaited.map(|awaited| awaited.to_string()),
+            (state, "") => Some(state.name().to_owned()),
+            (state, reason) => Some(format!("{}: {reason}", state.name())),
         }
     }
 

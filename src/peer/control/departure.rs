@@ -65,6 +65,7 @@ pub async fn shut_down(node: &Arc<Node>, state: MembershipState) {
         _ = departed.wait_for(|departed| *departed) => return,
         state = hand_over(node, state, deadline_ms) => state,
     };
+    hub.cancel_upgrade_that_loses_keys();
     // The absence must not be recorded while this process can serve again.
     if hub.shutdown_signal.forbid_abort() {
         stop_as_member(node, state).await;

@@ -105,6 +105,34 @@ fn a_full_node_without_a_directory_is_not_upgraded() {
 }
 
 #[test]
+fn an_upgrade_succeeds_only_with_a_complete_drain_and_a_ready_node() {
+    let cluster = Cluster::start(2, &[METRICS, &["--cluster-replicas", "0"]].concat());
+    cluster.wait_ok();
+    fill(&cluster, 300, "value");
+    let assert_all_keys = || {
+        let mut client = cluster.client();
+        let found: i64 =
+            (0..300).map(|number| client.cmd(&["EXISTS", &format!("key:{number}")]).integer()).sum();
+        assert_eq!(found, 300, "{}", cluster.output());
+    };
+    let node = cluster.leader();
+    cluster.connect(node).check("CONFIG SET cluster-drain-timeout 1", "OK");
+    cluster.signal(1 - node, "STOP");
+    // The drain begins and is cancelled, unless gossip has reported the pause by then.
+    refused(&cluster, node, &["upgrade"], &["no upgrade: ", "or use --force"]);
+    cluster.signal(1 - node, "CONT");
+    cluster.wait("the drain is cancelled", || readiness(&cluster, node) == "ready\n");
+    cluster.wait_ok();
+    assert_all_keys();
+
+    cluster.connect(node).check("CONFIG SET cluster-drain-timeout 60", "OK");
+    succeeds(&cluster, node, &["upgrade"]);
+    assert_eq!(readiness(&cluster, node), "ready\n");
+    cluster.wait_ok();
+    assert_all_keys();
+}
+
+#[test]
 fn a_node_that_is_away_is_not_forgotten_with_its_keys_and_keeps_its_vote() {
     let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "3600"];
     let mut cluster = Cluster::start(3, &flags);

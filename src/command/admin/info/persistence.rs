@@ -11,9 +11,9 @@ use crate::hub::persistence::{ImportPhase, PrimaryLink, Restriction};
 pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let now_ms = context.cx.now_ms;
-    let (load, save, upgrade) = {
+    let (load, save, upgrade, is_upgraded) = {
         let status = hub.persistence.status();
-        (status.load, status.save.clone(), status.upgrade.clone())
+        (status.load, status.save.clone(), status.upgrade.clone(), status.is_upgraded)
     };
     let is_loading = hub.persistence.has(Restriction::Loading);
     let seconds = |(from_ms, to_ms): (u64, u64)| (to_ms.saturating_sub(from_ms) / 1000) as i64;
@@ -59,6 +59,12 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         Some(Ok(plan)) => text.field("upgrade_plan", one_line(&plan)),
         Some(Err(reason)) => text.field("upgrade_error", one_line(&reason)),
         None => {}
+    }
+    if is_upgraded
+        && hub.cluster.is_enabled()
+        && let Some(reason) = hub.reason_to_wait()
+    {
+        text.field("upgrade_not_ready", one_line(&reason));
     }
 }
 
