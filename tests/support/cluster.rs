@@ -518,7 +518,13 @@ impl Cluster {
             }
             let ids = running.iter().map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text()));
             let Some(ids) = ids.collect::<Option<HashSet<String>>>() else { return false };
-            running.iter().all(|number| self.has_settled_members(*number, &ids)) && self.nodes_agree()
+            // A node shows a new table a moment before it serves its new slots and counts their keys.
+            let serves_its_slots = |info: String| {
+                field_of(&info, "cluster_slots_served") == field_of(&info, "cluster_slots_owned")
+            };
+            running.iter().all(|number| self.has_settled_members(*number, &ids))
+                && self.nodes_agree()
+                && running.iter().all(|number| serves_its_slots(self.info_text(*number)))
         })
     }
 
