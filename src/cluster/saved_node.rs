@@ -18,7 +18,7 @@ pub struct SavedNode {
     pub table: SlotTable,
     /// Slots of which it was a replica with all keys, and own ones of which all in-sync members had every write.
     pub complete: Vec<(u16, u16)>,
-    /// Slots with other copies. They only shorten the next copy.
+    /// Slots with other copies. They only shorten the next copy. Own slots among them were withheld for lack of a copy.
     pub outdated: Vec<(u16, u16)>,
 }
 

@@ -10,7 +10,8 @@
 //!
 //! A replica of a slot has a hidden copy, too, which [`followed`](super::followed) keeps. It serves the slot with
 //! these keys if the table says that the new owner continues with them. If it has lost that copy, it *withholds* the
-//! slot and gives it back to an in-sync member. Only a slot without such a member starts empty, which is reported.
+//! slot and gives it back to an in-sync member, if need be after that one's return. Only a slot without a present or
+//! awaited in-sync member starts empty, which is reported.
 //!
 //! A lost slot is withdrawn first. Clients learn of the new owner only when no command runs in the slot any
 //! more. [`crate::peer::slots::client_notices`] then notifies clients that block, subscribe or cache there.
@@ -247,16 +248,18 @@ impl SlotOwnership {
         let given_back =
             std::mem::take(&mut state.withheld).without(&view.table.owned_slots(self.process.id));
         state.copies.given_back = state.copies.given_back.union(&given_back);
-        // A table that lists an earlier process of this node gives it nothing to serve.
+        // A table that lists an earlier process of this node gives it nothing to serve, unless it has that one's snapshot.
         let is_listed = view.table.member(self.process.id).is_some_and(|own| own.process() == self.process);
+        let has_keys = is_listed || state.predecessor.is_some();
+        let may_serve = |member: &Member| member.is_present() || member.is_awaited();
         for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
                     let lacks_copy =
-                        is_listed && range.continues != 0 && !state.copies.complete.contains(slot);
+                        has_keys && range.continues != 0 && !state.copies.complete.contains(slot);
                     // A slot that comes back again has been at all in-sync members, and none had its keys.
                     if lacks_copy
-                        && view.table.in_sync(range.start).any(Member::is_present)
+                        && view.table.in_sync_members(range).any(may_serve)
                         && !state.copies.given_back.contains(slot)
                     {
                         state.withheld.insert(slot);

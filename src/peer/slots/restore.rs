@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use crate::base::slot::Slot;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::peer::slots::copies::Copies;
@@ -34,7 +35,7 @@ impl SlotOwnership {
             incarnation: state.predecessor.unwrap_or(self.process.incarnation),
             table: (*table).clone(),
             complete: complete.union(&self.replicated_slots(&state)).to_ranges(),
-            outdated: others.without(&complete).to_ranges(),
+            outdated: others.without(&complete).union(&state.withheld).to_ranges(),
         };
         state.copies = Copies { revision: copies.revision, ..Copies::default() };
         state.unlogged = Default::default();
@@ -85,8 +86,13 @@ impl SlotOwnership {
         state.predecessor = Some(saved.incarnation);
         // The keys of its own slots come from the snapshot, and not from copies.
         state.unannounced_losses = SlotSet::default();
+        state.withheld = SlotSet::from_ranges(&saved.outdated).intersection(&owned);
+        for slot in state.withheld.iter().collect::<Vec<Slot>>() {
+            state.epochs[usize::from(slot.number())] = 0;
+            state.unlogged.all.remove(slot);
+        }
         // The table that lists this process may have any copy in sync, and commands run before the streams know of it.
-        let unreplicated = owned.without(&SlotSet::from_ranges(&saved.complete));
+        let unreplicated = owned.without(&SlotSet::from_ranges(&saved.complete)).without(&state.withheld);
         self.hub.replication.set_detached(&SlotSet::all());
         self.hub.replication.note_writes(|slot| unreplicated.contains(slot));
         // The loaded keys may need a little more memory than before, which must not cost any of them.
