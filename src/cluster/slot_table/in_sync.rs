@@ -62,9 +62,10 @@ impl SlotTable {
         self.slots_where(|range| index.is_some_and(|index| range.in_sync.contains(&(index as u16))))
     }
 
-    /// Slots with an in-sync replica that can take them over from an owner that is about to stop.
+    /// Slots with an in-sync replica that can take them over from an owner that is about to stop, if need be after the
+    /// comparison of its copy.
     pub fn slots_with_successor(&self) -> SlotSet {
-        self.slots_where(|range| self.in_sync(range.start).any(Member::accepts_slots))
+        self.slots_where(|range| self.in_sync_members(range).any(Member::accepts_slots))
     }
 
     /// Number of the [slots with too few replicas](Self::under_replicated_slots). A database counts as one.

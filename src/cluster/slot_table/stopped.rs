@@ -1,11 +1,12 @@
 //! Copies of stopped members: a member that stops with a snapshot stays in sync until a write misses it (R6).
 //!
-//! Neither its absence nor its return removes it from the in-sync members. Only the primary does: before it acknowledges
-//! a write, or to compare the copy after the return. So nodes may stop and start in any order without losing a copy.
+//! Neither its absence nor its return removes it from the in-sync members. Only the primary does, before it acknowledges
+//! a write. After the return it compares the copy in place, and then proposes it once more. So nodes may stop and start in any order without losing a copy.
 //!
 //! A node of format level 1 knows neither these changes nor that duty of a primary. It cannot join a cluster that uses them.
 
 use super::{Member, SlotRange, SlotTable, TableChange};
+use crate::cluster::slot_set::SlotSet;
 
 /// The format level from which a cluster keeps the copies of stopped members.
 const LEVEL: u16 = 2;
@@ -28,8 +29,14 @@ impl SlotTable {
         }
     }
 
+    /// The slots whose primary has yet to propose the copy of a member again, because one of the two has returned.
+    pub fn uncompared_slots(&self, replica: &Member) -> SlotSet {
+        self.slots_where(|range| self.awaits_comparison(range, replica))
+            .intersection(&self.in_sync_slots(replica.id))
+    }
+
     /// Whether a copy of a range is as its member, or the owner, has loaded it from a snapshot: the return of one of them
-    /// was the last decision. The copy is valid, but gets no changes until the primary has compared it.
+    /// was the last decision. The copy is valid, but no reply waits for it until the primary has compared it.
     pub(in crate::cluster) fn awaits_comparison(&self, range: &SlotRange, replica: &Member) -> bool {
         let has_returned = |member: &Member| member.joined_at == range.decided_at;
         let owner = self.members.get(usize::from(range.owner));

@@ -67,28 +67,27 @@ pub async fn give_back(node: Arc<Node>) {
     loop {
         changes.mark_unchanged();
         let withheld = node.ownership().withheld();
-        if withheld.is_empty() {
+        let table = node.ownership().table();
+        let holders = table.present().filter(|member| table.in_sync_slots(member.id).intersects(&withheld));
+        // The next member in a circle: if it lacks the keys, too, each other one gets its turn.
+        let Some(to) = holders.map(|member| member.id).min_by_key(|other| (*other < id, *other)) else {
+            // There is no such slot, or its members have stopped.
             if changes.changed().await.is_err() {
                 return;
             }
             continue;
-        }
-        let table = node.ownership().table();
-        let holders = table.present().filter(|member| table.in_sync_slots(member.id).intersects(&withheld));
-        // The next member in a circle: if it lacks the keys, too, each other one gets its turn.
-        if let Some(to) = holders.map(|member| member.id).min_by_key(|other| (*other < id, *other)) {
-            let slots = table.in_sync_slots(to).intersection(&withheld);
-            let change =
-                TableChange::HandOver { id, incarnation, to, slots: slots.to_ranges(), known: table.version };
-            if let Ok(version) = node.tables().submit(change).await {
-                tracing::warn!(
-                    "gave {} back to node {}, because this node had lost its copy before it took over",
-                    counted(slots.len() as u64, "slot"),
-                    to.short()
-                );
-                node.tables().wait_for_version(version).await;
-                continue;
-            }
+        };
+        let slots = table.in_sync_slots(to).intersection(&withheld);
+        let change =
+            TableChange::HandOver { id, incarnation, to, slots: slots.to_ranges(), known: table.version };
+        if let Ok(version) = node.tables().submit(change).await {
+            tracing::warn!(
+                "gave {} back to node {}, because this node had lost its copy before it took over",
+                counted(slots.len() as u64, "slot"),
+                to.short()
+            );
+            node.tables().wait_for_version(version).await;
+            continue;
         }
         node.tables().refresh().await;
     }
@@ -159,6 +158,7 @@ impl HandOver<'_> {
             if streams.has_applied(self.to, &positions)
                 && streams.counted_have_applied(&self.slots, &positions)
                 && !self.node.hub().replication.missed().intersects(&self.slots)
+                && self.are_present_copies_attached()
             {
                 return Ok(());
             }
@@ -166,6 +166,15 @@ impl HandOver<'_> {
             // The slot table may also release a replica.
             let _ = timeout(Duration::from_millis(RETRY_MS), progress).await;
         }
+    }
+
+    /// Whether no present member has a detached copy. The next owner would take it as equal to its own keys.
+    fn are_present_copies_attached(&self) -> bool {
+        let table = self.node.ownership().table();
+        table.present().all(|member| {
+            let copies = table.in_sync_slots(member.id).intersection(&self.slots);
+            copies.is_subset(&self.node.streams().counted_slots(member.process()))
+        })
     }
 
     /// Proposes the change until the slot table shows a decision.

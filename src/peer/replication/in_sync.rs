@@ -6,7 +6,8 @@
 //! decided, because that one voids all earlier ones.
 //!
 //! A copy is [detached](crate::hub::replication) from the stop of its member, or of this node, on. It stays in sync until a
-//! write misses it, or until both nodes run and it can be compared.
+//! write misses it. When both nodes run again, the stream *resumes* its slots, and a [`Repair`] compares them. They stay
+//! detached until its end: the copy may have a key that this node has evicted, and the log would not show its deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +20,16 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::ReplicaChange;
-use crate::cluster::slot_table::{SlotTable, TableChange};
+use crate::cluster::slot_table::{Member, SlotTable, TableChange};
 use crate::config::choices::EvictionPolicy;
 use crate::peer::node::Node;
+use crate::peer::replication::anti_entropy::Repair;
+use crate::peer::replication::checksum::next_slots;
 use crate::peer::replication::copy_batches::CopyBatches;
 use crate::peer::replication::copy_source::FirstCopy;
 use crate::peer::replication::error::TransferError;
 use crate::peer::replication::sender;
+use crate::peer::replication::streams::ReplicaStreams;
 use crate::peer::slots::ownership::UnloggedSlots;
 use crate::peer::table_client::SubmitError;
 
@@ -42,7 +46,11 @@ const COPIES_MAX: usize = 2;
 const OUT_OF_MEMORY_MS: u64 = 10_000;
 /// Hash slots that a detached copy leaves one by one. After further writes it leaves all, because each proposal delays a
 /// reply and splits a range.
-const MISSED_SLOTS_MAX: usize = 4;
+const MISSED_SLOTS_MAX: usize = 32;
+/// Comparisons that fail in a row, although the stream works, until their slots get a new copy instead.
+const FAILED_COMPARISONS_MAX: u32 = 3;
+/// Pause after a failed comparison.
+const COMPARISON_RETRY_MS: u64 = 500;
 
 /// Keeps the in-sync members of this node's slots as the slot table wants them.
 pub async fn run(node: Arc<Node>) {
@@ -71,6 +79,7 @@ pub async fn run(node: Arc<Node>) {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
             Some(Ok((process, result))) = sets.copies.join_next() => sets.end_copy(process, result),
+            Some(Ok((process, result))) = sets.comparisons.join_next() => sets.end_comparison(process, result),
             Some(_) = sets.proposal.join_next() => {}
             () = node.hub().replication.wait_for_missed() => {}
             () = next_check, if has_work => {}
@@ -88,6 +97,8 @@ struct InSyncSets {
     planned: Option<SlotSet>,
     replicas: BTreeMap<NodeProcess, Replica>,
     copies: JoinSet<(NodeProcess, Result<(), TransferError>)>,
+    /// At most one for each replica, with the result of [`Repair::after_restart`].
+    comparisons: JoinSet<(NodeProcess, Option<SlotSet>)>,
     /// Nodes that the plan avoids, each until a time on the monotonic clock.
     out_of_memory: BTreeMap<NodeId, u64>,
     /// At most one.
@@ -107,6 +118,15 @@ struct Replica {
     detached: SlotSet,
     /// Slots in which a write has missed its detached copy.
     missed: SlotSet,
+    /// Detached slots that its stream has again.
+    resumed: SlotSet,
+    /// The resumed slots of the comparison in progress.
+    comparing: Option<SlotSet>,
+    failed_comparisons: u32,
+    /// Detached slots whose copy it has lost, or which cannot be compared.
+    unusable: SlotSet,
+    /// See [`SlotTable::uncompared_slots`].
+    uncompared: SlotSet,
     /// Slots whose in-sync members it should join, and leave.
     joins: SlotSet,
     leaves: SlotSet,
@@ -128,12 +148,19 @@ struct Replica {
 impl Replica {
     /// Slots that its stream should have.
     fn used(&self) -> SlotSet {
-        self.in_sync.union(&self.joins).union(&self.proposed)
+        self.in_sync.union(&self.joins).union(&self.proposed).union(&self.resumed)
+    }
+
+    /// Takes resumed slots out of its stream, where they would pass for a complete first copy.
+    fn suspend(&mut self, streams: &ReplicaStreams, process: NodeProcess, slots: &SlotSet) {
+        streams.remove_slots(process, &self.resumed.intersection(slots));
+        self.resumed = self.resumed.without(slots);
+        self.comparing = self.comparing.take().map(|comparing| comparing.without(slots));
     }
 
     /// Slots in which its copy must leave the in-sync members if it is detached.
     fn ending_slots(&self) -> SlotSet {
-        let ending = self.missed.union(&self.leaves);
+        let ending = self.missed.union(&self.leaves).union(&self.unusable);
         let is_many = self.missed.hash_part().len() > MISSED_SLOTS_MAX;
         if is_many { ending.union(&SlotSet::hash_slots()) } else { ending }
     }
@@ -148,6 +175,7 @@ impl InSyncSets {
             planned: None,
             replicas: BTreeMap::new(),
             copies: JoinSet::new(),
+            comparisons: JoinSet::new(),
             out_of_memory: BTreeMap::new(),
             proposal: JoinSet::new(),
             proposed_on: 0,
@@ -158,7 +186,8 @@ impl InSyncSets {
     /// Whether the in-sync members are those of the plan, so that only a change can call for another step.
     fn is_settled(&self) -> bool {
         let is_settled = |(process, replica): (&NodeProcess, &Replica)| {
-            let pending = replica.joins.union(&replica.leaves).union(&replica.proposed);
+            let pending =
+                replica.joins.union(&replica.leaves).union(&replica.proposed).union(&replica.uncompared);
             let is_at_rest = match self.table.current_member(process.id, process.incarnation) {
                 Some(_) => !replica.in_sync.is_empty() && replica.detached.is_empty() && !replica.is_stalled,
                 None => !replica.detached.intersects(&replica.ending_slots()),
@@ -170,7 +199,7 @@ impl InSyncSets {
             && self.replicas.iter().all(is_settled)
     }
 
-    /// Applies new slot tables until none has arrived for `SETTLE_MS`, or `PERIOD_MS` has passed.
+    /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a reply waits for a proposal.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
         let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
         loop {
@@ -178,8 +207,12 @@ impl InSyncSets {
             if !self.follow_table(table) || self.node.clock().mono_ns() >= deadline_ns {
                 return;
             }
-            // The next round sees whether the table has changed.
-            let _ = timeout(Duration::from_millis(SETTLE_MS), tables.changed()).await;
+            tokio::select! {
+                biased;
+                () = self.node.hub().replication.wait_for_missed() => return,
+                // The next round sees whether the table has changed.
+                _ = timeout(Duration::from_millis(SETTLE_MS), tables.changed()) => {}
+            }
         }
     }
 
@@ -210,10 +243,8 @@ impl InSyncSets {
         let undecided =
             table.slots_where(|range| range.decided_at <= self.proposed_on).intersection(&unchanged);
         for (process, replica) in &mut self.replicas {
-            let own = table
-                .current_member(process.id, process.incarnation)
-                .map(|_| owned.clone())
-                .unwrap_or_default();
+            let member = table.current_member(process.id, process.incarnation);
+            let own = member.map(|_| owned.clone()).unwrap_or_default();
             let is_listed = table.member(process.id).is_some_and(|member| member.process() == *process);
             let listed = if is_listed {
                 table.in_sync_slots(process.id).intersection(&owned)
@@ -225,6 +256,13 @@ impl InSyncSets {
                 self.node.streams().close(*process);
             }
             replica.detached = replica.detached.intersection(&unchanged).intersection(&listed);
+            replica.suspend(
+                self.node.streams(),
+                *process,
+                &SlotSet::all().without(&replica.detached.intersection(&own)),
+            );
+            replica.uncompared =
+                member.map(|member| table.uncompared_slots(member)).unwrap_or_default().intersection(&own);
             replica.in_sync = listed.without(&replica.detached);
             replica.proposed = replica.proposed.intersection(&undecided).intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
@@ -268,6 +306,7 @@ impl InSyncSets {
             self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));
             update_ready(&self.node, *process, replica);
         }
+        self.compare_copies();
         self.publish_uncopied();
         self.start_copies();
         self.propose();
@@ -325,7 +364,9 @@ impl InSyncSets {
             node.streams().adopt(&unlogged.all.intersection(&self.owned), &replicas);
         }
         self.update_counted();
-        self.replicas.retain(|process, replica| processes.contains(process) || !replica.detached.is_empty());
+        self.replicas.retain(|process, replica| {
+            processes.contains(process) || !replica.detached.is_empty() || replica.comparing.is_some()
+        });
         if !unlogged.all.is_empty() {
             node.ownership().serve_logged(&unlogged.all);
         }
@@ -334,16 +375,19 @@ impl InSyncSets {
     /// Detaches the copies that get no changes because of a stop. Call it while replies still wait for them.
     fn detach_copies(&mut self, unlogged: &UnloggedSlots) {
         // A restored process keeps the state of its snapshot until a table lists it.
-        if self.table.current_member(self.node.id(), self.node.incarnation()).is_none() {
-            return;
-        }
+        let Some(own) = self.table.current_member(self.node.id(), self.node.incarnation()) else { return };
         let streams = self.node.streams();
         let mut detached = SlotSet::default();
         let mut added = SlotSet::default();
         for (process, replica) in &mut self.replicas {
-            let unattached = replica.in_sync.without(&streams.slots(*process)).without(&unlogged.continued);
+            let member = self.table.current_member(process.id, process.incarnation);
+            // The copies were equal at the hand-over, but one of the two nodes may have restarted since.
+            let joined_at = own.joined_at.max(member.map_or(0, |member| member.joined_at));
+            let continued =
+                self.table.slots_where(|range| range.epoch > joined_at).intersection(&unlogged.continued);
+            let unattached = replica.in_sync.without(&streams.slots(*process)).without(&continued);
             let is_stalled = || streams.is_stalled(*process, self.node.local().lease_ns() / 2);
-            let slots = match self.table.current_member(process.id, process.incarnation) {
+            let slots = match member {
                 None => replica.in_sync.clone(),
                 Some(member) if member.is_restarting() && !replica.counted.is_empty() && is_stalled() => {
                     replica.in_sync.clone()
@@ -368,31 +412,90 @@ impl InSyncSets {
         hub.replication.note_writes(|slot| missed.contains(slot));
     }
 
-    /// The detached copies that should leave the in-sync members: those that a write has `missed`, and those that can be
-    /// compared now.
-    fn ending_copies(&mut self, missed: &SlotSet) -> Vec<ReplicaChange> {
-        let stays = |process: NodeProcess| {
-            self.table
-                .current_member(process.id, process.incarnation)
-                .is_some_and(|member| !member.is_restarting())
-        };
+    /// Resumes the detached copies of the members that run, and compares them batch by batch.
+    fn compare_copies(&mut self) {
+        let hub = self.node.hub();
+        let streams = self.node.streams();
+        for (&process, replica) in &mut self.replicas {
+            if replica.detached.is_empty() {
+                replica.missed = SlotSet::default();
+            }
+            let member = self.table.current_member(process.id, process.incarnation);
+            if replica.detached.is_empty() || member.is_none_or(Member::is_restarting) {
+                // A member that has stopped reports no copies, although its snapshot has them.
+                replica.unusable = SlotSet::default();
+                replica.suspend(streams, process, &SlotSet::all());
+                continue;
+            }
+            let is_cut = self.table.is_link_broken(self.node.id(), process.id);
+            let lost = if is_cut {
+                replica.detached.clone()
+            } else {
+                replica.resumed.without(&streams.slots(process))
+            };
+            replica.unusable = replica.unusable.union(&lost);
+            let waiting = replica.detached.without(&replica.resumed).without(&replica.ending_slots());
+            let slots = waiting.intersection(&hub.cluster.router.served());
+            if !slots.is_empty() {
+                streams.adopt(&slots, &[(process, slots.clone())]);
+                replica.resumed = replica.resumed.union(&slots);
+            }
+            // Later changes must not be applied to a copy that lacks a write from before the log. That stream is not open yet.
+            replica.missed = replica.missed.union(&replica.detached.intersection(&hub.replication.missed()));
+            replica.suspend(streams, process, &replica.ending_slots());
+            if replica.comparing.is_none() && !replica.resumed.is_empty() && !replica.is_stalled {
+                let slots = replica.comparing.insert(next_slots(hub, &replica.resumed)).clone();
+                let repair = Repair::new(Arc::clone(&self.node), process, slots);
+                let comparing = async move { (process, compare_slots(repair).await) };
+                self.comparisons.spawn_on(comparing, self.node.threads().sending(process.id));
+            }
+        }
+    }
+
+    /// Attaches the copies that are equal now. There is no `unrepaired` set if the comparison has failed.
+    fn end_comparison(&mut self, process: NodeProcess, unrepaired: Option<SlotSet>) {
+        let streams = self.node.streams();
+        let Some(replica) = self.replicas.get_mut(&process) else { return };
+        let slots = replica.comparing.take().unwrap_or_default();
+        if unrepaired.is_none() {
+            // A member that is down may have a snapshot, and its absence may not be recorded yet.
+            replica.failed_comparisons +=
+                u32::from(!replica.is_stalled && streams.open_stream(process).is_some());
+            if replica.failed_comparisons < FAILED_COMPARISONS_MAX {
+                return;
+            }
+        }
+        replica.failed_comparisons = 0;
+        replica.unusable = replica.unusable.union(unrepaired.as_ref().unwrap_or(&slots));
+        let ending = replica.ending_slots().union(&self.node.hub().replication.missed());
+        let equal = slots.without(&ending).intersection(&streams.slots(process));
+        replica.resumed = replica.resumed.without(&equal);
+        replica.detached = replica.detached.without(&equal);
+        replica.in_sync = replica.in_sync.union(&equal);
+        // Replies must wait for these copies before the next step lets writes pass (R7).
+        self.update_counted();
+    }
+
+    /// The detached copies that should leave the in-sync members, above all those that a write has `missed`. The copies of
+    /// `withheld` slots are the only ones, so they leave for no other reason.
+    fn ending_copies(&mut self, missed: &SlotSet, withheld: &SlotSet) -> Vec<ReplicaChange> {
         let mut changes = Vec::new();
         for (process, replica) in &mut self.replicas {
             replica.missed = replica.missed.union(&replica.detached.intersection(missed));
-            let mut slots = replica.detached.intersection(&replica.ending_slots());
-            if stays(self.node.process())
-                && stays(*process)
-                && self.node.streams().open_stream(*process).is_some()
-            {
-                slots = replica.detached.clone();
-                replica.missed = SlotSet::default();
-            }
+            let slots =
+                replica.detached.intersection(&replica.ending_slots()).without(&withheld.without(missed));
             let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
             let change =
                 ReplicaChange { replica, replica_incarnation, joins: false, slots: slots.to_ranges() };
             changes.extend(Some(change).filter(|_| !slots.is_empty()));
         }
         changes
+    }
+
+    /// The slots in which a present member has a detached copy.
+    fn slots_to_compare(&self) -> SlotSet {
+        let replicas = self.table.present().filter_map(|member| self.replicas.get(&member.process()));
+        replicas.fold(SlotSet::default(), |slots, replica| slots.union(&replica.detached))
     }
 
     /// Makes replies wait for each replica in its in-sync slots, and in those that it should join and has a copy of.
@@ -443,12 +546,14 @@ impl InSyncSets {
     fn propose(&mut self) {
         let now_ns = self.node.clock().mono_ns();
         let missed = self.node.hub().replication.missed();
-        let mut changes = self.ending_copies(&missed);
+        // The replicas of these slots have the only copies.
+        let withheld = self.node.ownership().withheld();
+        let mut changes = self.ending_copies(&missed, &withheld);
         let mut is_urgent = !changes.is_empty();
         let lease_ns = self.node.local().lease_ns();
         let renewed_ns = self.node.hub().cluster.router.lease_until_ns().saturating_sub(lease_ns);
-        // The replicas of these slots have the only copies.
-        let withheld = self.node.ownership().withheld();
+        // The table would take any decision on these slots for the end of their comparison.
+        let to_compare = self.slots_to_compare();
         for (process, replica) in &self.replicas {
             // If the leader has not answered during the stall either, this node may be the one
             // that receives nothing. It is about to fail then, and its replicas must stay to take over.
@@ -460,9 +565,14 @@ impl InSyncSets {
             let listed = replica.in_sync.union(&replica.proposed).without(&withheld);
             // Replies wait for a lost replica until it has left.
             is_urgent |= !listed.is_subset(&healthy);
-            let staying =
-                replica.in_sync.union(&replica.joins).without(&replica.leaves).intersection(&healthy);
-            let joining = replica.joins.intersection(&replica.ready).intersection(&healthy);
+            let leaves = replica.leaves.without(&to_compare);
+            let staying = replica.in_sync.union(&replica.joins).without(&leaves).intersection(&healthy);
+            let mut joining = replica.joins.intersection(&replica.ready);
+            // One proposal for all batches keeps the ranges whole.
+            if replica.resumed.is_empty() {
+                joining = joining.union(&replica.uncompared.without(&to_compare));
+            }
+            let joining = joining.intersection(&staying);
             for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
                 let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
                 changes.push(ReplicaChange { replica, replica_incarnation, joins, slots: slots.to_ranges() });
@@ -480,7 +590,8 @@ impl InSyncSets {
         self.log_lost_replicas();
         for change in changes.iter().filter(|change| change.joins) {
             let replica = self.replicas.entry(change.process()).or_default();
-            replica.proposed = replica.proposed.union(&SlotSet::from_ranges(&change.slots));
+            replica.proposed =
+                replica.proposed.union(&SlotSet::from_ranges(&change.slots).intersection(&replica.joins));
         }
         self.proposed_on = self.table.version;
         self.proposed_ns = now_ns;
@@ -560,6 +671,14 @@ impl InSyncSets {
 
 async fn copy_slots(node: &Node, to: NodeProcess, slots: SlotSet) -> Result<(), TransferError> {
     FirstCopy::begin(node, to, slots).await?.send().await
+}
+
+async fn compare_slots(repair: Repair) -> Option<SlotSet> {
+    let unrepaired = repair.after_restart().await;
+    if unrepaired.is_none() {
+        sleep(Duration::from_millis(COMPARISON_RETRY_MS)).await;
+    }
+    unrepaired
 }
 
 /// Finds the counted slots of which a replica has every acknowledged write. These are the writes from before it was

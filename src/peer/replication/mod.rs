@@ -7,7 +7,7 @@
 //! - `copy_source`: the first copy of some slots, after which they join a stream of changes
 //! - `sender`: seals the logs of changed shards, and sends their blocks to each replica
 //! - `handover`: makes replicas the owners of slots, in a migration or before a stop
-//! - `anti_entropy`: finds replicas whose copies have diverged
+//! - `anti_entropy`: finds replicas whose copies have diverged, and repairs copies through the log
 //! - `clock_steps`: repairs the TTLs of copies after a step of a wall clock
 //! - `error`: reasons why a copy or a hand-over fails
 //! - `streams`, `stream`: the slots and blocks that each replica has

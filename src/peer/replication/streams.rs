@@ -460,7 +460,7 @@ impl ReplicaStreams {
         Arc::clone(turns.entry(to).or_default())
     }
 
-    /// Begins the log of slots that this node has taken over and does not serve yet. The `replicas` have the same keys
+    /// Begins the log of slots that this node has taken over, or that have a detached copy. The `replicas` have every write
     /// in their slots, so their streams continue without a copy.
     pub fn adopt(&self, slots: &SlotSet, replicas: &[(NodeProcess, SlotSet)]) {
         let keyspace = &self.hub.keyspace;
@@ -567,6 +567,11 @@ impl ReplicaStreams {
     /// Slots of which a replica has a copy that follows the changes.
     pub fn slots(&self, to: NodeProcess) -> SlotSet {
         self.with_stream(to, |(stream, ..)| stream.slots.clone()).unwrap_or_default()
+    }
+
+    /// Slots for which replies wait for a replica.
+    pub fn counted_slots(&self, to: NodeProcess) -> SlotSet {
+        self.with_stream(to, |(stream, ..)| stream.counted.clone()).unwrap_or_default()
     }
 
     /// Sets the slots for which replies wait for a replica. Call it after each change of them, and of its

@@ -23,9 +23,19 @@ const ENTRIES_PER_STEP: usize = 16;
 pub const KEY_BYTES: usize = 512;
 /// Approximate cost of a sample, in keys. Its names are listed in some 200 µs.
 const SAMPLE_KEYS: usize = 2048;
+/// Longest name that a sample has in full. A longer one is cut one byte behind that, so its key cannot be compared.
+pub const SAMPLED_NAME_MAX: usize = 64 * 1024;
 
 /// A key with the digest of its entry.
 pub type KeyDigest = (Vec<u8>, u64);
+
+/// The part of a key with a TTL that is sent to the replicas again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resent {
+    WholeKey,
+    /// The replicas must have the key. A hash with TTLs of fields is sent as a whole all the same.
+    Expiration,
+}
 
 /// Digest of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +152,7 @@ impl Db {
         checksum.sum = checksum.sum.wrapping_add(digest);
     }
 
-    /// Appends the names of the next keys of a slot, except for very long names. Returns the position of the next
+    /// Appends the names of the next keys of a slot, up to [`SAMPLED_NAME_MAX`]. Returns the position of the next
     /// sample, or `None` at the slot's end.
     pub fn sample_keys(
         &self,
@@ -157,9 +167,9 @@ impl Db {
             next = self.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
             for handle in handles {
                 cost += 1 + self.footprint(handle) / KEY_BYTES;
-                let name = self.key_of(handle);
-                if name.len() <= INLINE_KEY_MAX {
-                    names.push(name.to_vec());
+                if let Some((_, found)) = self.find_by_handle(handle) {
+                    let name = self.key(found);
+                    names.push(name[..name.len().min(SAMPLED_NAME_MAX + 1)].to_vec());
                 }
             }
         }
@@ -172,6 +182,8 @@ impl Db {
         &mut self,
         slot: LocalSlot,
         from: ScanPosition,
+        resent: Resent,
+        now_ms: u64,
         cost: &mut usize,
     ) -> Option<ScanPosition> {
         let mut handles = Vec::new();
@@ -180,7 +192,15 @@ impl Db {
             let Some((_, found)) = self.find_by_handle(handle) else { continue };
             let has_field_ttls =
                 matches!(self.value(found), ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
-            if has_field_ttls || self.metadata(found).expires_at_ms.is_some() {
+            let has_ttl = has_field_ttls || self.metadata(found).expires_at_ms.is_some();
+            if !has_ttl || self.freshness(handle, now_ms) == Freshness::Expired {
+                continue;
+            }
+            if resent == Resent::Expiration && !has_field_ttls && self.key(found).len() <= INLINE_KEY_MAX {
+                // The record of an access has the expiration.
+                self.log_first_access(handle);
+                *cost += 1;
+            } else {
                 let name = self.key(found).to_vec();
                 *cost += self.log_again(&name);
             }

@@ -25,6 +25,7 @@ mod rollouts;
 mod settings;
 mod slot_loss_notices;
 mod status_reasons;
+mod stopped_copies;
 #[path = "../../support/mod.rs"]
 mod support;
 mod top;
