@@ -13,6 +13,7 @@ use larder::peer::node::Node;
 use larder::peer::raft::RaftStatus;
 use larder::store::transfer::digest::SlotChecksum;
 
+use crate::current_copies::CurrentCopies;
 use crate::host::Host;
 
 /// Everything observed so far.
@@ -31,8 +32,8 @@ pub struct Seen {
     pub deaths: u64,
     /// For each slot, the number of times that it has started empty after it had an owner.
     empty_starts: BTreeMap<Slot, u64>,
-    /// See [`Seen::take_new_starts`].
-    new_starts: SlotSet,
+    /// The account for S13, if the script reports its writes and faults to it.
+    pub copies: Option<CurrentCopies>,
     /// Whether the nodes are full, so that copies may lack keys, and slots may lack copies.
     pub are_nodes_full: bool,
 }
@@ -78,7 +79,9 @@ impl Seen {
             let gone = gone.filter(|process| table.current_member(process.id, process.incarnation).is_none());
             self.deaths += gone.filter(|process| !self.left.contains(process)).count() as u64;
             let is_recovery = table.generation != before.generation;
-            self.note_new_starts(&before, table);
+            if let Some(copies) = &mut self.copies {
+                copies.follow(&before, table, hosts);
+            }
             let is_new =
                 |range: &&SlotRange| range.continues == 0 && (range.epoch > before.version || is_recovery);
             for range in table.ranges.iter().filter(is_new) {
@@ -92,22 +95,6 @@ impl Seen {
                 }
             }
         }
-    }
-
-    fn note_new_starts(&mut self, before: &SlotTable, table: &SlotTable) {
-        for range in table.ranges.iter().filter(|range| range.epoch > before.version) {
-            let owner = before.owner(range.start).and_then(|owner| table.member(owner.id));
-            let is_handed_over =
-                owner.is_some_and(|owner| owner.absence.is_none_or(|absence| absence.version > range.epoch));
-            if !is_handed_over || range.continues == 0 {
-                self.new_starts.insert_range(range.start, range.end);
-            }
-        }
-    }
-
-    /// The slots that have failed over or started empty since the last call. Only their new owner has a valid copy then.
-    pub fn take_new_starts(&mut self) -> SlotSet {
-        std::mem::take(&mut self.new_starts)
     }
 
     /// Number of times that a slot has started empty after it had an owner.

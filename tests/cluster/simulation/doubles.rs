@@ -18,7 +18,7 @@ impl World {
     }
 
     /// Starts a machine with a copy of the directory of another one, and returns its number.
-    fn add_copy(&mut self, original: usize) -> usize {
+    pub fn add_copy(&mut self, original: usize) -> usize {
         let copy = self.hosts.len();
         self.add_host_with(true);
         self.hosts[copy].copy_directory(&self.hosts[original]);
@@ -28,7 +28,7 @@ impl World {
 
     /// Waits until a process has failed. Its reason must name the machine of its double.
     #[track_caller]
-    fn wait_for_exit(&mut self, number: usize, double: usize) {
+    pub fn wait_for_exit(&mut self, number: usize, double: usize) {
         self.wait(EXIT_MS, "the process exits", |world| world.hosts[number].failure.is_some());
         let address = format!("at {}:", self.sim.lookup(self.hosts[double].name.as_str()));
         let failure = &self.hosts[number].failure;

@@ -189,6 +189,16 @@ impl Host {
         }
     }
 
+    /// Empties the directory of a machine whose process has ended, so that the next one is a new node.
+    pub fn replace_disk(&mut self) {
+        for file in std::fs::read_dir(self.dir.as_ref().expect("a directory").path()).expect("the directory")
+        {
+            std::fs::remove_file(file.expect("a file").path()).expect("a removal");
+        }
+        self.known_as = None;
+        self.holder = None;
+    }
+
     /// Sets the clock to the time when `elapsed` has passed, one step later than before. A frozen process sees that
     /// only when it continues.
     pub fn set_clock(&mut self, elapsed: Duration) {

@@ -16,23 +16,38 @@ fn without_slots(world: &World) -> Vec<usize> {
     world.all_except(&[]).into_iter().filter(owns_none).collect()
 }
 
+/// Cuts the link between two of the running machines, in one direction or both. Returns its ends.
+pub fn cut_any_link(world: &mut World) -> [usize; 2] {
+    let running: Vec<usize> =
+        world.all_except(&[]).into_iter().filter(|number| world.hosts[*number].is_up()).collect();
+    let first = world.rng.below(running.len() as u64);
+    let second = first + 1 + world.rng.below(running.len() as u64 - 1);
+    let [one, other] = [first, second].map(|at| case_of(at, &running));
+    world.drop_messages(&[one], &[other]);
+    if world.rng.below(2) == 0 {
+        world.drop_messages(&[other], &[one]);
+    }
+    [one, other]
+}
+
+/// Waits until one end of a cut link has no slots. Returns the virtual time this took, in ms.
+#[track_caller]
+pub fn wait_for_step_aside(world: &mut World) -> u64 {
+    world.wait(STEP_ASIDE_MS, "a node steps aside", |world| {
+        let table = world.seen.newest();
+        let at_fault = table.members_at_fault();
+        !at_fault.is_empty() && at_fault.iter().all(|id| table.owned_ranges(*id).next().is_none())
+    })
+}
+
 /// One end of the link gives its slots away with their keys, and takes its share again after the repair.
 pub fn a_node_steps_aside_while_its_link_is_cut(seed: u64) {
     let nodes = case_of(seed, &[3, 4]);
     let mut world = World::before_fault(seed, nodes, case_of(seed, &[1, 0, 2]));
     world.is_quiet = false;
     world.pass(500);
-    let one = world.rng.below(nodes as u64) as usize;
-    let other = (one + 1 + world.rng.below(nodes as u64 - 1) as usize) % nodes;
-    world.drop_messages(&[one], &[other]);
-    if world.rng.below(2) == 0 {
-        world.drop_messages(&[other], &[one]);
-    }
-    let aside_ms = world.wait(STEP_ASIDE_MS, "a node steps aside", |world| {
-        let table = world.seen.newest();
-        let at_fault = table.members_at_fault();
-        !at_fault.is_empty() && at_fault.iter().all(|id| table.owned_ranges(*id).next().is_none())
-    });
+    let [one, other] = cut_any_link(&mut world);
+    let aside_ms = wait_for_step_aside(&mut world);
     world.settle(SETTLE_MS);
     world.is_quiet = true;
     let aside = without_slots(&world);

@@ -36,6 +36,7 @@ mod caching;
 mod checks;
 mod clients;
 mod clock_steps;
+mod current_copies;
 mod databases;
 mod doubles;
 mod drain;
@@ -58,6 +59,7 @@ mod requests;
 mod restarts;
 mod scale;
 mod slow_network;
+mod stopped_copies;
 mod values;
 
 use std::ops::Range;
@@ -541,7 +543,7 @@ const SCRIPTS: &[Script] = &[
     script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
     script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
     script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
-    script!(operator::a_quorum_serves_all_current_copies_after_stops_in_any_order, 6),
+    script!(operator::no_step_of_an_operator_costs_a_current_copy, 6),
     script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
     script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
     script!(partitions::a_node_that_cannot_send_is_replaced, 2),
@@ -565,6 +567,8 @@ const SCRIPTS: &[Script] = &[
     script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
+    script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
+    script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 2),
 ];
 
 /// Runs a test for one seed, in this process.

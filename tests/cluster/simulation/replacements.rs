@@ -17,7 +17,7 @@ const SLOW_MS: u64 = 7_000;
 const REPLACEMENTS: usize = 3;
 
 /// Whether the next node may stop, by the probe or by the status of a node.
-fn may_go_on(world: &World, number: usize, asks_probe: bool) -> bool {
+pub fn may_go_on(world: &World, number: usize, asks_probe: bool) -> bool {
     let host = &world.hosts[number];
     let Some(node) = host.node().filter(|_| host.is_leased()) else { return false };
     if asks_probe { readiness(node.hub()).is_ok() } else { node.hub().forecast(Step::StopAny).is_none() }
