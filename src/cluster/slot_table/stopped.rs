@@ -1,7 +1,8 @@
 //! Copies of stopped members: a member that stops with a snapshot stays in sync until a write misses it (R6).
 //!
 //! Neither its absence nor its return removes it from the in-sync members. Only the primary does, before it acknowledges
-//! a write. After the return it compares the copy in place, and then proposes it once more. So nodes may stop and start in any order without losing a copy.
+//! a write. After the return it compares the copy in place, and then proposes it once more. So nodes may stop and start
+//! in any order without losing a copy.
 //!
 //! A node of format level 1 knows neither these changes nor that duty of a primary. It cannot join a cluster that uses them.
 

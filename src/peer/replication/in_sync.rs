@@ -199,7 +199,7 @@ impl InSyncSets {
             && self.replicas.iter().all(is_settled)
     }
 
-    /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a reply waits for a proposal.
+    /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a write misses a copy.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
         let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
         loop {
