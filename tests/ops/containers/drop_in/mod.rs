@@ -154,7 +154,10 @@ fn services_for_redis_start_and_keep_their_keys() {
         // Docker would kill a server that is slow to save on a busy machine.
         project.compose(&["restart", "--timeout", "60"]);
         running.assert_keys_after(Survives::Restart);
-        project.compose(&["down", "--timeout", "60"]);
+        // This is `down` without the removal of the network. Docker 20.10 can miscount the endpoints of a network that many
+        // containers leave at once, and then refuses to remove it.
+        project.compose(&["stop", "--timeout", "60"]);
+        project.compose(&["rm", "--force"]);
         Running::up(&project).assert_keys_after(Survives::Down);
     });
 }
