@@ -51,12 +51,18 @@ pub(super) fn slots(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_fully_assigned(&view.table)?;
     let proto = cx.reply.proto();
     let network = cx.session.network;
-    let has_replicas = cx.worker.config().cluster_announce_replicas;
+    let has_replicas = cx.worker.config().cluster_announce_replicas && !is_glide(cx);
     let kind = if has_replicas { SLOTS_WITH_REPLICAS } else { SLOTS };
     let cached = view.cached_replies[cache_index(kind, proto, network)]
         .get_or_init(|| encode_reply(proto, |reply| write_slots(reply, &view.table, network, has_replicas)));
     cx.reply.raw_shared(cached.clone());
     Ok(())
+}
+
+/// Whether the client is Valkey GLIDE, which gives each address one role. If a primary is also listed as a replica, GLIDE
+/// leaves it out of FLUSHALL, DBSIZE and SCAN, without an error.
+fn is_glide(cx: &Cx<'_>) -> bool {
+    cx.session.client.labels().library.starts_with("Glide")
 }
 
 pub(super) fn shards(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

@@ -68,6 +68,20 @@ fn keys(cluster: &Cluster) -> Vec<i64> {
 }
 
 #[test]
+fn glide_reaches_all_nodes_if_replicas_are_announced() {
+    if !tool::is_installed(&callers::python(), &["-c", "import glide"]) {
+        return;
+    }
+    let cluster = Cluster::start(3, &["--cluster-announce-replicas", "yes"]);
+    cluster.wait_ok();
+    let address = cluster.address(0);
+    let mut glide = Command::new(callers::python());
+    glide.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/clients/glide_replicas.py"));
+    succeed(&cluster, glide.args([address.ip().to_string(), address.port().to_string()]), b"");
+    assert_eq!(keys(&cluster), [0; 3], "FLUSHALL has left keys");
+}
+
+#[test]
 fn redis_cli_follows_every_slot_and_checks_the_cluster() {
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;

@@ -290,7 +290,7 @@ fn other_nodes_take_the_replicas_for_which_one_has_no_memory() {
     assert_eq!(cluster.key_count(), 50_000);
 }
 
-/// Valkey GLIDE keeps one list of replicas for each primary.
+/// Some clients keep one list of replicas for each primary.
 #[test]
 fn all_slots_of_a_primary_have_the_same_announced_replica() {
     let mut cluster = start(3, &[]);
