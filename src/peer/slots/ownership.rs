@@ -279,7 +279,9 @@ impl SlotOwnership {
     fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange) {
         state.epochs[usize::from(slot.number())] = range.epoch;
         let has_copy = state.copies.take(slot);
-        if has_copy {
+        // With replicas, the keys stay a copy until the log has begun. An eviction before that would leave its key at the
+        // replicas, and so would each later DEL.
+        if has_copy && range.in_sync == NO_REPLICAS {
             self.hub.keyspace.show_slot(slot);
         }
         // A recovery may return a slot to an owner that has given its keys away since.
@@ -324,6 +326,9 @@ impl SlotOwnership {
     /// Serves slots that arrived with in-sync replicas. Replies to their writes must wait for these replicas.
     pub fn serve_logged(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
+        for slot in state.unlogged.continued.intersection(slots).iter() {
+            self.hub.keyspace.show_slot(slot);
+        }
         // Another thread may have taken further slots over since these were read.
         state.unlogged.all = state.unlogged.all.without(slots);
         state.unlogged.continued = state.unlogged.continued.without(slots);

@@ -9,6 +9,8 @@ use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{Member, SlotTable, TableChange};
 use larder::peer::slots::ownership::SlotOwnership;
+use larder::store::eviction::policy::Policy;
+use larder::store::keyspace::Backlog;
 
 use crate::migration_target::copy_slot;
 use crate::nodes::{Node, bootstrapped_table, commit, declare_dead, member, migrate, start_node};
@@ -152,6 +154,32 @@ fn no_key_returns_to_a_slot_that_has_started_empty() {
         scene.check_own("EXISTS @kept @deleted", "0");
         scene.check_own("LRANGE @list 0 -1", "[\"c\"]");
     }
+}
+
+/// Its replicas would keep such a key, and a later DEL would find nothing to log.
+#[test]
+fn a_new_owner_evicts_no_key_before_its_log_has_begun() {
+    let mut scene = Scene::new();
+    commit(&mut scene.table, &TableChange::SetReplicas(1));
+    scene.install();
+    let Scene { table, own, other, slot, .. } = &mut scene;
+    copy_slot(own.node.id, &own.node.hub, &other.node.hub, &other.ownership, *slot);
+    migrate(table, &[(slot.number(), slot.number())], other.node.id);
+    other.install(table);
+    assert!(other.ownership.unlogged().continued.contains(*slot));
+    let hub = &other.node.hub;
+    let keys_after_eviction = || {
+        for shard in 0..hub.keyspace.shards() {
+            while hub.keyspace.maintain(shard, hub.clock.wall_ms(), true) != Backlog::None {}
+        }
+        let _ = hub.keyspace.evict_for(hub.keyspace.shard_map().shard_of(*slot), 0);
+        hub.keyspace.slot_len(*slot)
+    };
+    hub.keyspace.set_policy(Policy::AllkeysLru);
+    hub.keyspace.set_limit_bytes(1);
+    assert_eq!(keys_after_eviction(), 3);
+    other.ownership.serve_logged(&other.ownership.unlogged().all);
+    assert_eq!(keys_after_eviction(), 0);
 }
 
 /// The node misses the tables in which another one owns its slots, and gets them back empty.
