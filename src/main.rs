@@ -17,6 +17,7 @@ use std::sync::Arc;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    larder::base::version::set_commit(larder::COMMIT);
     match run() {
         Ok(code) => code,
         Err(why) => {

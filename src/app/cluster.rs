@@ -10,28 +10,28 @@ use anyhow::{Context, anyhow, bail};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-use crate::app::cluster_snapshot::LoadedSnapshot;
-use crate::app::{cluster_losses, cluster_rules, cluster_secret, cluster_users};
-use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
-use crate::base::rng::Rng;
-use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::ClientAddress;
-use crate::config::Config;
-use crate::config::types::BindAddress;
-use crate::hub::Hub;
-use crate::hub::shutdown_signal::ShutdownMode;
-use crate::metrics::allocator;
-use crate::peer::control::advertised_address;
-use crate::peer::gossip::metadata::is_safe_text;
-use crate::peer::gossip::seeds::{Seed, SystemResolver};
-use crate::peer::node::Node;
-use crate::peer::raft::WriteMode;
-use crate::peer::start::{NodeConfig, start as start_node};
-use crate::peer::tick;
-use crate::peer::transport::net::TcpNet;
-use crate::peer::transport::threads::NodeThreads;
-use crate::persistence::restart::RestoredNode;
+use crate::cluster_snapshot::LoadedSnapshot;
+use crate::{cluster_losses, cluster_rules, cluster_secret, cluster_users};
+use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
+use larder_base::rng::Rng;
+use larder_cluster::saved_node::SavedNode;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::ClientAddress;
+use larder_config::Config;
+use larder_config::types::BindAddress;
+use larder_hub::Hub;
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+use larder_metrics::allocator;
+use larder_peer::control::advertised_address;
+use larder_peer::gossip::metadata::is_safe_text;
+use larder_peer::gossip::seeds::{Seed, SystemResolver};
+use larder_peer::node::Node;
+use larder_peer::start::{NodeConfig, start as start_node};
+use larder_peer::tick;
+use larder_peer::transport::net::TcpNet;
+use larder_peer::transport::threads::NodeThreads;
+use larder_persistence::restart::RestoredNode;
+use larder_raft::WriteMode;
 
 /// Default `cluster-port` minus `port`, as in Redis.
 const PEER_PORT_OFFSET: u16 = 10_000;
@@ -342,10 +342,10 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::settings;
-    use crate::base::limits::CLUSTER_NAME_MAX_BYTES;
-    use crate::config::Config;
-    use crate::config::types::BindAddress;
-    use crate::peer::start::NodeConfig;
+    use larder_base::limits::CLUSTER_NAME_MAX_BYTES;
+    use larder_config::Config;
+    use larder_config::types::BindAddress;
+    use larder_peer::start::NodeConfig;
 
     fn of(change: impl FnOnce(&mut Config), client: &str) -> Result<NodeConfig, String> {
         let mut config = Config { cluster_enabled: true, cluster_port: 9, ..Config::default() };

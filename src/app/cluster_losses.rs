@@ -12,9 +12,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use crate::base::file::{self, FILE_MODE};
-use crate::hub::Hub;
-use crate::hub::shutdown_signal::ShutdownMode;
+use larder_base::file::{self, FILE_MODE};
+use larder_hub::Hub;
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 
 const FILE: &str = "cluster.losses";
 /// The file has this size at most, even with another estimate for each slot.

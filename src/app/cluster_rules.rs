@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::base::rules::definition::RuleDefinitions;
-use crate::command::cache::rule_sources;
-use crate::peer::node::Node;
+use larder_base::rules::definition::RuleDefinitions;
+use larder_command::cache::rule_sources;
+use larder_peer::node::Node;
 
 /// Saves the rules whenever they change, as long as the node runs. After a failure, the next slot table causes another
 /// attempt.

@@ -7,12 +7,12 @@ use std::thread;
 use anyhow::bail;
 use tracing::{error, info, warn};
 
-use crate::app::security::FILE_CHECK;
-use crate::config::Config;
-use crate::config::secret::Secret;
-use crate::hub::security::reloads::Reloaded;
-use crate::peer::node::Node;
-use crate::peer::transport::noise::{Secrets, stretch};
+use crate::security::FILE_CHECK;
+use larder_config::Config;
+use larder_config::secret::Secret;
+use larder_hub::security::reloads::Reloaded;
+use larder_peer::node::Node;
+use larder_peer::transport::noise::{Secrets, stretch};
 
 /// The node's own key, which is empty without a secret, and another one that it accepts.
 type Keys = (Vec<u8>, Option<Vec<u8>>);

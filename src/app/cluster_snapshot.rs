@@ -7,16 +7,16 @@ use std::thread;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::app::cluster::{new_runtime, settings};
-use crate::base::slot::Slot;
-use crate::base::text::counted;
-use crate::cluster::absences::SnapshotProgress;
-use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::peer::node::Node;
-use crate::peer::slots::progress::{self, REPORT_PERIOD};
-use crate::persistence::restart::LoadedFile;
+use crate::cluster::{new_runtime, settings};
+use larder_base::slot::Slot;
+use larder_base::text::counted;
+use larder_cluster::absences::SnapshotProgress;
+use larder_cluster::saved_node::SavedNode;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_peer::node::Node;
+use larder_peer::slots::progress::{self, REPORT_PERIOD};
+use larder_persistence::restart::LoadedFile;
 
 /// A thread that tells the other nodes of the progress of a snapshot, until the value is dropped.
 pub struct ProgressReports {

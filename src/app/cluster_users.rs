@@ -10,13 +10,13 @@ use anyhow::Context;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::base::file::{self, FILE_MODE};
-use crate::cluster::slot_table::TableVersion;
-use crate::cluster::slot_table::settings::SETTINGS_MAX_BYTES;
-use crate::command::acl::sources::{self, AgreedUsers};
-use crate::config::Config;
-use crate::hub::Hub;
-use crate::peer::node::Node;
+use larder_base::file::{self, FILE_MODE};
+use larder_cluster::slot_table::TableVersion;
+use larder_cluster::slot_table::settings::SETTINGS_MAX_BYTES;
+use larder_command::acl::sources::{self, AgreedUsers};
+use larder_config::Config;
+use larder_hub::Hub;
+use larder_peer::node::Node;
 
 /// The file has [`AgreedUsers`] in postcard.
 const USERS_FILE: &str = "cluster.users";

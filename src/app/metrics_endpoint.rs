@@ -8,31 +8,31 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::app::page_access::PageAccess;
-use crate::base::lock::Mutex;
-use crate::base::os::{OS, OperatingSystem};
-use crate::base::rng::Rng;
-use crate::base::rules::lookup::Rule;
-use crate::cluster::health::Verdict;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::command::cluster::{owned_slot_count, reachable_member_count};
-use crate::command::core::registry;
-use crate::config::Config;
-use crate::config::choices::EvictionPolicy;
-use crate::hub::Hub;
-use crate::hub::cluster::{NodeState, NodeStatus};
-use crate::hub::pubsub::{PubSub, SubscriptionKind};
-use crate::hub::security::Security;
-use crate::hub::security::denials::DenialReason;
-use crate::metrics::exporter::{
+use crate::page_access::PageAccess;
+use larder_base::lock::Mutex;
+use larder_base::os::{OS, OperatingSystem};
+use larder_base::rng::Rng;
+use larder_base::rules::lookup::Rule;
+use larder_cluster::health::Verdict;
+use larder_cluster::slot_table::{Member, SlotTable};
+use larder_command::cluster::{owned_slot_count, reachable_member_count};
+use larder_command::core::registry;
+use larder_config::Config;
+use larder_config::choices::EvictionPolicy;
+use larder_hub::Hub;
+use larder_hub::cluster::{NodeState, NodeStatus};
+use larder_hub::pubsub::{PubSub, SubscriptionKind};
+use larder_hub::security::Security;
+use larder_hub::security::denials::DenialReason;
+use larder_metrics::exporter::{
     ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, SecuritySample,
     SnapshotSample, WorkerSample,
 };
-use crate::metrics::prefixes::PrefixSample;
-use crate::metrics::workers::Totals;
-use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource};
-use crate::server::net::listener::BoundListener;
-use crate::store::keyspace::Keyspace;
+use larder_metrics::prefixes::PrefixSample;
+use larder_metrics::workers::Totals;
+use larder_server::net::http::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource};
+use larder_server::net::listener::BoundListener;
+use larder_store::keyspace::Keyspace;
 
 /// Serves the bound HTTP port. Call it once the server accepts clients.
 pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> anyhow::Result<Option<HttpServer>> {
@@ -326,9 +326,9 @@ impl EvictionsByPolicy {
 #[cfg(test)]
 mod tests {
     use super::{EvictionsByPolicy, page};
-    use crate::config::Config;
-    use crate::config::choices::EvictionPolicy;
-    use crate::config::store::ConfigStore;
+    use larder_config::Config;
+    use larder_config::choices::EvictionPolicy;
+    use larder_config::store::ConfigStore;
     use std::sync::Arc;
 
     #[test]

@@ -12,17 +12,17 @@ use tokio::runtime::Builder;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use crate::base::rng::Rng;
-use crate::cluster::forecast::Step;
-use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
-use crate::hub::overview::history::{History, RECENT};
-use crate::hub::overview::keys::{KeyExaminer, KeyUsage};
-use crate::hub::overview::merge::{OwnView, Reports};
-use crate::hub::overview::model::Connect;
-use crate::hub::overview::report::{Report, Reporter};
-use crate::hub::overview::service::{RenderedOverview, TimedReport};
-use crate::peer::reports::REPORT_TIMEOUT;
+use larder_base::rng::Rng;
+use larder_cluster::forecast::Step;
+use larder_hub::Hub;
+use larder_hub::cluster::counters::increment;
+use larder_hub::overview::history::{History, RECENT};
+use larder_hub::overview::keys::{KeyExaminer, KeyUsage};
+use larder_hub::overview::merge::{OwnView, Reports};
+use larder_hub::overview::model::Connect;
+use larder_hub::overview::report::{Report, Reporter};
+use larder_hub::overview::service::{RenderedOverview, TimedReport};
+use larder_peer::reports::REPORT_TIMEOUT;
 
 /// Longest wait of a report for the examination of the keys. After it, the report has the previous result.
 const EXAMINATION_WAIT: Duration = Duration::from_millis(200);

@@ -5,17 +5,17 @@ use std::net::IpAddr;
 
 use ahash::RandomState;
 
-use crate::base::lock::Mutex;
-use crate::command::acl::check::DenialContext;
-use crate::command::acl::login::{self, ATTEMPT_DELAY_MS, FREE_ATTEMPTS, PasswordAttempt};
-use crate::command::admin::overview::{self, may_see_names};
-use crate::command::core::session::Session;
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::security::audit::AuditEvent;
-use crate::hub::security::entrance::Visitor;
-use crate::hub::security::user::DEFAULT_USER;
-use crate::server::net::viewer::{HttpPeer, Refusal, Viewer};
+use larder_base::lock::Mutex;
+use larder_command::acl::check::DenialContext;
+use larder_command::acl::login::{self, ATTEMPT_DELAY_MS, FREE_ATTEMPTS, PasswordAttempt};
+use larder_command::admin::overview::{self, may_see_names};
+use larder_command::core::session::Session;
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_hub::security::audit::AuditEvent;
+use larder_hub::security::entrance::Visitor;
+use larder_hub::security::user::DEFAULT_USER;
+use larder_server::net::viewer::{HttpPeer, Refusal, Viewer};
 
 /// Groups of addresses that share a budget of wrong passwords.
 const ADDRESS_GROUPS: usize = 256;
@@ -124,7 +124,7 @@ mod tests {
     use std::net::IpAddr;
 
     use super::PageAccess;
-    use crate::server::net::viewer::Refusal;
+    use larder_server::net::viewer::Refusal;
 
     #[test]
     fn wrong_passwords_are_slowed_down() {

@@ -8,16 +8,16 @@ use std::time::Duration;
 use anyhow::Context;
 use tracing::{error, info, warn};
 
-use crate::app::cluster_users;
-use crate::base::text;
-use crate::command::acl::sources::{self, LocalUsers, NO_CALLER};
-use crate::config::Config;
-use crate::config::choices::CertificateUser;
-use crate::config::error::SettingError;
-use crate::config::tls::{EXPIRY_WARNING_MS, TlsConfigs, TlsFiles};
-use crate::hub::Hub;
-use crate::hub::persistence::Restriction;
-use crate::hub::security::reloads::Reloaded;
+use crate::cluster_users;
+use larder_base::text;
+use larder_command::acl::sources::{self, LocalUsers, NO_CALLER};
+use larder_config::Config;
+use larder_config::choices::CertificateUser;
+use larder_config::error::SettingError;
+use larder_config::tls::{EXPIRY_WARNING_MS, TlsConfigs, TlsFiles};
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::Restriction;
+use larder_hub::security::reloads::Reloaded;
 
 /// Time between two looks at the files. Their contents are compared, because a mounted secret changes by a link.
 pub(super) const FILE_CHECK: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::base::os::{OS, OperatingSystem};
+use crate::os::{OS, OperatingSystem};
 
 /// A source of wall and monotonic time; cheap to clone.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@
 
 use std::cell::Cell;
 
-use crate::base::clock::system_boot_ns;
+use crate::clock::system_boot_ns;
 
 /// A longer pause was used by other long work, not by requests.
 const LONG_PAUSE_NS: u64 = 1_000_000;

@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use crate::base::num::DOUBLE_TEXT_MAX;
+use crate::num::DOUBLE_TEXT_MAX;
 
 /// Decimals that Redis prints.
 const DECIMALS: u32 = 17;
@@ -461,8 +461,8 @@ fn power_steps(power: u32) -> impl Iterator<Item = u32> {
 #[cfg(test)]
 mod tests {
     use super::{DecimalAddError, add_decimals};
-    use crate::base::clock::Clock;
-    use crate::base::rng::Rng;
+    use crate::clock::Clock;
+    use crate::rng::Rng;
     use std::io::{Read, Write};
     use std::os::unix::net::UnixStream;
     use std::process::{Child, Command, Stdio};

@@ -1,7 +1,7 @@
 //! Integers and doubles: parsing and formatting as Redis does.
 //!
 //! Parsing is strict: the whole text must be a number, and nothing is trimmed. No function allocates. The
-//! extended-precision arithmetic of INCRBYFLOAT is in [`crate::base::long_double`].
+//! extended-precision arithmetic of INCRBYFLOAT is in [`crate::long_double`].
 
 /// Longest text of an `i64`: a sign and 19 digits.
 const INTEGER_TEXT_MAX: usize = 20;

@@ -3,7 +3,7 @@
 //!
 //! In a cluster, only database 0 is spread over the hash slots. Each other database is one *database slot*.
 
-use crate::base::limits::DATABASES_MAX;
+use crate::limits::DATABASES_MAX;
 
 /// Number of hash slots; fixed by the cluster protocol.
 pub const SLOT_COUNT: usize = 16_384;

@@ -107,6 +107,18 @@ pub fn same_bytes(left: &[u8], right: &[u8]) -> bool {
         }
 }
 
+/// Bytes in Redis's human format, such as `1.50M`.
+pub fn human_memory(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
+    let mut value = bytes as f64;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    format!("{value:.2}{}", UNITS[unit])
+}
+
 #[cfg(test)]
 mod tests {
     use super::{count, counted, duration, printable, size, time_of_day};

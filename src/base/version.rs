@@ -1,15 +1,12 @@
 //! Versions that the server reports.
 
 use std::fmt;
+use std::sync::OnceLock;
 
 /// The compatible Redis version. It is the default of `redis-version`, and the version that snapshots name.
 pub const REDIS_VERSION: &str = "7.4.1";
 pub const LARDER_VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The commit of this build; empty in development builds.
-pub const LARDER_COMMIT: &str = match option_env!("BUILD_COMMIT") {
-    Some(commit) => commit,
-    None => "",
-};
+static COMMIT: OnceLock<&str> = OnceLock::new();
 
 /// A version of Redis, which clients compare numerically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,9 +29,19 @@ impl fmt::Display for RedisVersion {
     }
 }
 
+/// Names the commit of this build. The program calls it first, so that a new commit rebuilds no crate but the program.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
+
+/// The commit of this build; empty in development builds.
+pub fn commit() -> &'static str {
+    COMMIT.get().copied().unwrap_or_default()
+}
+
 /// Version and commit, such as `1.0.0 (9e2492a)`.
 pub fn with_commit() -> String {
-    match LARDER_COMMIT {
+    match commit() {
         "" => LARDER_VERSION.to_owned(),
         commit => format!("{LARDER_VERSION} ({commit})"),
     }

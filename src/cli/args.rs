@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, value_parser};
 use clap_complete::Shell;
 
-use crate::cli::cluster::ClusterTask;
-use crate::cli::cluster::demo::DemoArgs;
-use crate::cli::console::args::ConsoleArgs;
-use crate::cli::transfer::{ExportArgs, ImportArgs};
-use crate::cli::watch::events::EventsArgs;
-use crate::cli::watch::top::TopArgs;
+use crate::cluster::ClusterTask;
+use crate::cluster::demo::DemoArgs;
+use crate::console::args::ConsoleArgs;
+use crate::transfer::{ExportArgs, ImportArgs};
+use crate::watch::events::EventsArgs;
+use crate::watch::top::TopArgs;
 
 /// Default timeout of a subcommand's steps.
 pub const STEP_SECONDS: u64 = 5;

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 
 use anyhow::{Context, anyhow, bail};
 
-use crate::cli::redis_conf;
-use crate::config::param;
-use crate::config::redis::parameters::takes_one_value;
-use crate::config::sources::Setting;
+use crate::redis_conf;
+use larder_config::param;
+use larder_config::redis::parameters::takes_one_value;
+use larder_config::sources::Setting;
 
 /// Flags that are not parameters. clap reads them.
 const OWN_FLAGS: [&str; 10] = [

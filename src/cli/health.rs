@@ -3,14 +3,14 @@
 
 use anyhow::bail;
 
-use crate::base::clock::Clock;
-use crate::base::text::{counted, duration, time_of_day};
-use crate::cli::json::JsonObject;
-use crate::cli::target::{require_larder, with_address};
-use crate::client::connection::{Fields, ServerConnection};
-use crate::client::endpoint::ServerTarget;
-use crate::cluster::forecast::Shortfall;
-use crate::cluster::health::{Health, Verdict};
+use crate::json::JsonObject;
+use crate::target::{require_larder, with_address};
+use larder_base::clock::Clock;
+use larder_base::text::{counted, duration, time_of_day};
+use larder_client::connection::{Fields, ServerConnection};
+use larder_client::endpoint::ServerTarget;
+use larder_cluster::forecast::Shortfall;
+use larder_cluster::health::{Health, Verdict};
 
 /// Digits of a node id in reports.
 const ID_SHOWN: usize = 8;

@@ -7,9 +7,9 @@ use clap::{Arg, ArgAction, Command, Subcommand, value_parser};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::base::version::{self, RedisVersion};
-use crate::cli::args::Task;
-use crate::config::param::{self, Param};
+use crate::args::Task;
+use larder_base::version::{self, RedisVersion};
+use larder_config::param::{self, Param};
 
 /// Parameters in `--help`; `--help-all` lists all.
 const COMMON: [&str; 13] = [
@@ -161,7 +161,7 @@ fn describe_subcommands(command: &Command, page: &mut Vec<u8>) -> io::Result<()>
 #[cfg(test)]
 mod tests {
     use super::{COMMON, command};
-    use crate::config::param;
+    use larder_config::param;
 
     #[test]
     fn the_command_line_is_sound_and_common_parameters_exist() {

@@ -3,12 +3,12 @@
 //! Each line is one write to a file opened for appending, so lines of several threads do not mix. Failed writes,
 //! as to a closed terminal, are ignored. Values sent by clients are never logged.
 
-use crate::base::file;
-use crate::base::lock::RwLock;
-use crate::config::choices::{LogFormat, LogLevel};
-use crate::config::{Config, store::ChangeListener};
-use crate::hub::security::audit;
 use anyhow::{Context, anyhow};
+use larder_base::file;
+use larder_base::lock::RwLock;
+use larder_config::choices::{LogFormat, LogLevel};
+use larder_config::{Config, store::ChangeListener};
+use larder_hub::security::audit;
 use std::fmt;
 use std::fs::File;
 use std::io;
@@ -60,7 +60,7 @@ impl LogControl {
     }
 
     /// Applies CONFIG SET loglevel; pass it to
-    /// [`ConfigStore::on_change`](crate::config::store::ConfigStore::on_change).
+    /// [`ConfigStore::on_change`](larder_config::store::ConfigStore::on_change).
     pub fn listener(self) -> ChangeListener {
         Box::new(move |old, new| {
             if old.loglevel == new.loglevel {

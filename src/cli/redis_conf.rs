@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use glob::{MatchOptions, glob_with};
 
-use crate::config::file;
-use crate::config::param;
-use crate::config::params::Config;
-use crate::config::redis::parameters::takes_one_value;
-use crate::config::sources::{Setting, Source, Startup};
-use crate::hub::security::user::password_hash;
-use crate::resp::args::Args;
-use crate::resp::inline::{self, UnbalancedQuotes};
+use larder_config::file;
+use larder_config::param;
+use larder_config::params::Config;
+use larder_config::redis::parameters::takes_one_value;
+use larder_config::sources::{Setting, Source, Startup};
+use larder_hub::security::user::password_hash;
+use larder_resp::args::Args;
+use larder_resp::inline::{self, UnbalancedQuotes};
 
 /// Most files that one start includes. It also ends files that include each other.
 const INCLUDES_MAX: usize = 100;

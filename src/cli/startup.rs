@@ -4,16 +4,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::base::version::RedisVersion;
-use crate::cli::redis_conf::{self, Imported};
-use crate::client::dns::resolve_blocking;
-use crate::command::acl::protection;
-use crate::command::families;
-use crate::config::environment::Environment;
-use crate::config::file;
-use crate::config::redis::Dialect;
-use crate::config::sources::{self, Setting, Startup};
-use crate::config::types::BindAddress;
+use crate::redis_conf::{self, Imported};
+use larder_base::version::RedisVersion;
+use larder_client::dns::resolve_blocking;
+use larder_command::acl::protection;
+use larder_command::families;
+use larder_config::environment::Environment;
+use larder_config::file;
+use larder_config::redis::Dialect;
+use larder_config::sources::{self, Setting, Startup};
+use larder_config::types::BindAddress;
 
 /// The sources of a configuration.
 pub struct Sources {

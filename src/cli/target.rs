@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use crate::cli::args::{ProbeArgs, STEP_SECONDS, ServerFlags};
-use crate::cli::probe::{Health, Probe};
-use crate::cli::startup::Sources;
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::{Endpoint, ServerTarget};
-use crate::config::Config;
-use crate::config::environment::Environment;
-use crate::config::tls::{TlsFiles, TlsOverrides};
-use crate::config::types::BindAddress;
+use crate::args::{ProbeArgs, STEP_SECONDS, ServerFlags};
+use crate::probe::{Health, Probe};
+use crate::startup::Sources;
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::{Endpoint, ServerTarget};
+use larder_config::Config;
+use larder_config::environment::Environment;
+use larder_config::tls::{TlsFiles, TlsOverrides};
+use larder_config::types::BindAddress;
 
 /// The variables that apply where a subcommand has no flag.
 pub struct Defaults {

@@ -8,10 +8,10 @@ use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::client::endpoint::{ByteStream, ServerTarget};
-use crate::client::tls;
-use crate::resp::args::OwnedArgs;
-use crate::resp::reply_framing::{ReplyFramer, is_nesting_within};
+use crate::endpoint::{ByteStream, ServerTarget};
+use crate::tls;
+use larder_resp::args::OwnedArgs;
+use larder_resp::reply_framing::{ReplyFramer, is_nesting_within};
 
 /// Maximum size of a reply: the DUMP of the largest value that RESTORE accepts by default, and some more.
 const REPLY_BYTES_MAX: usize = 513 * 1024 * 1024;

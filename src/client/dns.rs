@@ -9,7 +9,7 @@ use hickory_resolver::config::LookupIpStrategy;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-use crate::base::limits::SEEDS_RESOLVE_MS;
+use larder_base::limits::SEEDS_RESOLVE_MS;
 
 /// Creates a resolver for one lookup, so that changes of those files apply and no answer comes from a cache.
 ///

@@ -12,9 +12,9 @@ use anyhow::Context;
 use rustls::{ClientConnection, StreamOwned};
 use url::Url;
 
-use crate::client::dns::resolve_blocking;
-use crate::client::tls::{self, TlsStream};
-use crate::config::tls::TlsFiles;
+use crate::dns::resolve_blocking;
+use crate::tls::{self, TlsStream};
+use larder_config::tls::TlsFiles;
 
 /// The port of a URL that names none.
 pub const DEFAULT_PORT: u16 = 6379;

@@ -15,7 +15,7 @@ use rustls::{
     StreamOwned,
 };
 
-use crate::config::tls::{self, TlsFiles, check_dates, provider};
+use larder_config::tls::{self, TlsFiles, check_dates, provider};
 
 /// The CAs that a connection trusts.
 #[derive(Debug)]

@@ -5,9 +5,9 @@
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
-use crate::client::connection::{ServerConnection, text_of};
-use crate::client::endpoint::ServerTarget;
+use crate::connection::{ServerConnection, text_of};
+use crate::endpoint::ServerTarget;
+use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 
 /// The nodes that own slots.
 #[derive(Clone, Debug, PartialEq, Eq)]

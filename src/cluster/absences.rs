@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::id::{NodeId, NodeProcess};
-use crate::cluster::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
+use crate::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
 
 /// Leases after the end of an outage within which a leader finds the members that have not returned from it.
 const OUTAGE_LEASES: u64 = 3;
@@ -167,7 +167,7 @@ mod tests {
     use super::{
         Absences, Generation, Grace, Member, MembershipState, SlotTable, SnapshotProgress, TableChange,
     };
-    use crate::cluster::slot_table::tests::{absent, commit, end_of_wait, fail, member, new_cluster};
+    use crate::slot_table::examples::{absent, commit, end_of_wait, fail, member, new_cluster};
 
     const LEASE_MS: u64 = 2_000;
     const ROUND_MS: u64 = 100;

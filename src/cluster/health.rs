@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::forecast::missing_voters;
 use super::id::NodeId;
-use crate::base::text::{counted, counted_with_verb};
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::links::BrokenLink;
-use crate::cluster::slot_table::{Member, SlotTable};
+use crate::slot_set::SlotSet;
+use crate::slot_table::links::BrokenLink;
+use crate::slot_table::{Member, SlotTable};
+use larder_base::text::{counted, counted_with_verb};
 
 /// Members that a reason names. It gives the number of the others.
 const NAMED_MAX: usize = 3;
@@ -246,10 +246,10 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::{Health, Observations, Verdict, assess};
-    use crate::base::slot::SLOT_COUNT;
-    use crate::cluster::id::{NodeId, NodeProcess};
-    use crate::cluster::slot_table::in_sync::NO_REPLICAS;
-    use crate::cluster::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable};
+    use crate::id::{NodeId, NodeProcess};
+    use crate::slot_table::in_sync::NO_REPLICAS;
+    use crate::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable};
+    use larder_base::slot::SLOT_COUNT;
 
     fn id(number: u8) -> NodeId {
         NodeId::parse(format!("{number:040}").as_bytes()).expect("an id")

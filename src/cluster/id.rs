@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::rng::Rng;
+use larder_base::rng::Rng;
 
 /// Length of a node id in bytes. Its text has twice as many hex digits.
 pub const NODE_ID_BYTES: usize = 20;
@@ -92,7 +92,7 @@ impl fmt::Display for ClusterId {
 #[cfg(test)]
 mod tests {
     use super::{NODE_ID_BYTES, NodeId};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     #[test]
     fn an_id_is_shown_as_forty_hex_digits() {

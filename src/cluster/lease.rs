@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::id::NodeId;
-use crate::cluster::slot_table::{Member, SlotTable};
+use crate::slot_table::{Member, SlotTable};
 
 /// Added to a lease, with 10 % for different clock rates, before its holder is declared dead.
 const MARGIN_NS: u64 = 50_000_000;
@@ -155,8 +155,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::{LeaseTable, MARGIN_NS, Member, NodeId, SlotTable};
-    use crate::cluster::slot_table::tests::{absent, member, new_cluster};
-    use crate::cluster::slot_table::{MembershipState, TableChange};
+    use crate::slot_table::examples::{absent, member, new_cluster};
+    use crate::slot_table::{MembershipState, TableChange};
 
     fn table_of(count: u8) -> Arc<SlotTable> {
         Arc::new(new_cluster(count, 0))

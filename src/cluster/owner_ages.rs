@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::id::NodeId;
-use crate::cluster::slot_table::{Member, SlotTable};
+use crate::slot_table::{Member, SlotTable};
 
 /// Times since which members own slots, in milliseconds of any monotonic clock.
 #[derive(Debug, Default)]
@@ -59,8 +59,8 @@ mod tests {
     use proptest::proptest as property;
 
     use super::OwnerAges;
-    use crate::cluster::slot_table::tests::{commit, lose, member, new_state, run_primaries, table_of};
-    use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
+    use crate::slot_table::examples::{commit, lose, member, new_state, run_primaries, table_of};
+    use crate::slot_table::{Member, MembershipState, SlotTable, TableChange};
 
     const DELAY_MS: u64 = 6_000;
     /// Period of the primaries' rounds.

@@ -11,7 +11,7 @@
 //! releases. It takes O(slots × log slots): 0.1 ms for 500 nodes, 0.3 ms
 //! for a table in 16,384 pieces.
 
-use crate::base::slot::SLOT_COUNT;
+use larder_base::slot::SLOT_COUNT;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Range;
@@ -236,8 +236,8 @@ fn fill(table: &mut [u16], need: &[u32]) {
 #[cfg(test)]
 mod tests {
     use super::{Candidate, NO_OWNER, owner_ranges, place, quotas};
-    use crate::base::rng::Rng;
-    use crate::base::slot::SLOT_COUNT;
+    use larder_base::rng::Rng;
+    use larder_base::slot::SLOT_COUNT;
     use proptest::collection::vec;
     use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
     use proptest::strategy::{Just, Strategy};

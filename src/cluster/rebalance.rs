@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::id::{NodeId, NodeProcess};
-use crate::base::slot::SLOT_COUNT;
-use crate::cluster::databases;
-use crate::cluster::placement::{self, Candidate, NO_OWNER};
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
+use crate::databases;
+use crate::placement::{self, Candidate, NO_OWNER};
+use crate::slot_set::SlotSet;
+use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
+use larder_base::slot::SLOT_COUNT;
 
 /// Chooses the target of each slot, and new owners for the slots that no node serves and that need not wait.
 pub fn place(table: &SlotTable) -> Placement {
@@ -168,7 +168,7 @@ impl Needs {
 ///
 /// A slot goes to its target when that is in sync. A primary that is about to stop takes any in-sync replica, and so does
 /// one without weight that cannot reach the target.
-/// [Newcomers](crate::cluster::owner_ages::OwnerAges::newcomers) get a single slot from one of the other primaries, and their
+/// [Newcomers](crate::owner_ages::OwnerAges::newcomers) get a single slot from one of the other primaries, and their
 /// share when clients know them. Databases need not wait for that, because only gateways use them.
 pub fn hand_overs(
     table: &SlotTable,
@@ -204,8 +204,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::{Member, MembershipState, SlotSet, SlotTable, hand_overs};
-    use crate::cluster::slot_table::TableChange;
-    use crate::cluster::slot_table::tests::{
+    use crate::slot_table::TableChange;
+    use crate::slot_table::examples::{
         absent, cluster_slots_entries, commit, emptied_since, end_of_wait, fail, member, new_state,
         replicated, resumed, run_primaries, settle, table_of,
     };

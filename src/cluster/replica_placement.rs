@@ -12,9 +12,9 @@
 //! The result depends on the arguments alone. It takes O(slots), plus
 //! O(candidates) for each stripe whose replicas change.
 
-use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::SLOT_COUNT;
-use crate::cluster::placement::{self, Candidate, NO_OWNER};
+use crate::placement::{self, Candidate, NO_OWNER};
+use larder_base::limits::REPLICAS_MAX;
+use larder_base::slot::SLOT_COUNT;
 
 /// Nodes over which the replicas of one primary are spread. Each costs a stream and a range of the slot table.
 const PARTNERS_MAX: usize = 16;
@@ -336,7 +336,7 @@ mod tests {
     use super::{
         Candidate, NO_OWNER, REPLICAS_MAX, Rebalance, SLOT_COUNT, place_by_primary, place_replicas, placement,
     };
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     const NONE: [u16; REPLICAS_MAX] = [NO_OWNER; REPLICAS_MAX];
     const NOW: Rebalance<'_> = Rebalance::Now { out_of_memory: &[] };

@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 
 use super::id::NodeId;
-use crate::base::limits::GATEWAY_LEASE_MARGIN_MS;
-use crate::base::lock::RwLock;
-use crate::base::slot::Slot;
-use crate::cluster::slot_set::{SharedSlotSet, SlotSet, WORDS};
-use crate::cluster::slot_table::{ClientAddress, Member, SlotTable};
+use crate::slot_set::{SharedSlotSet, SlotSet, WORDS};
+use crate::slot_table::{ClientAddress, Member, SlotTable};
+use larder_base::limits::GATEWAY_LEASE_MARGIN_MS;
+use larder_base::lock::RwLock;
+use larder_base::slot::Slot;
 
 /// Replies that are cached for each table, by command, protocol version and client network.
 pub const CACHED_REPLY_KINDS: usize = 16;
@@ -301,8 +301,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::{RoutingView, SlotLocation, SlotRouter, SlotSet, ViewReader};
-    use crate::base::slot::{SLOT_COUNT, Slot};
-    use crate::cluster::slot_table::tests::{member, table_of};
+    use crate::slot_table::examples::{member, table_of};
+    use larder_base::slot::{SLOT_COUNT, Slot};
 
     fn slot(number: u16) -> Slot {
         Slot::new(number).expect("a slot")

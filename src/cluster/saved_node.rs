@@ -3,10 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::format::{FormatLevels, UnknownLevel};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{SlotRange, SlotTable};
+use crate::id::NodeId;
+use crate::slot_set::SlotSet;
+use crate::slot_table::{SlotRange, SlotTable};
+use larder_base::format::{FormatLevels, UnknownLevel};
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ impl SavedNode {
 #[cfg(test)]
 mod tests {
     use super::{FormatLevels, SavedNode, UnknownLevel};
-    use crate::cluster::slot_table::tests::{lose, member, replicated};
+    use crate::slot_table::examples::{lose, member, replicated};
 
     fn saved() -> SavedNode {
         let table = replicated(2, 1);

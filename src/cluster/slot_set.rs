@@ -3,7 +3,7 @@
 use std::iter::from_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
+use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 
 pub(super) const WORDS: usize = ALL_SLOTS_COUNT.div_ceil(64);
 

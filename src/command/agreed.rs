@@ -10,12 +10,12 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use crate::cluster::slot_table::ChangeError;
-use crate::cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
-use crate::command::core::context::Cx;
-use crate::command::core::session::Proposal;
-use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
-use crate::resp::error::Error;
+use crate::core::context::Cx;
+use crate::core::session::Proposal;
+use larder_cluster::slot_table::ChangeError;
+use larder_cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
+use larder_hub::cluster::{AdminError, AdminOutcome, AdminRequest};
+use larder_resp::error::Error;
 
 /// The kind of the ACL users: rules by the name of the user, with hashes in place of passwords.
 pub const USERS: &str = "users";

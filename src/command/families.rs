@@ -1,18 +1,18 @@
 //! All commands, in the order of COMMAND. A new family needs a line in `FAMILIES`.
 
-use crate::command::acl;
-use crate::command::admin::{
+use crate::acl;
+use crate::admin::{
     client, config, connection, debug, flush, info, introspect, latency, memory, monitor, overview,
     persistence, server, shutdown, slowlog, unsupported,
 };
-use crate::command::core::registry::{self, CommandTable};
-use crate::command::core::spec::Spec;
-use crate::command::data::{
+use crate::core::registry::{self, CommandTable};
+use crate::core::spec::Spec;
+use crate::data::{
     bitmap, dump, expire, geo, hash, hyperloglog, keyspace, list, object, scan, set, sort, stream, string,
     zset,
 };
-use crate::command::scripting::{self, function};
-use crate::command::{cache, cluster, pubsub, transaction};
+use crate::scripting::{self, function};
+use crate::{cache, cluster, pubsub, transaction};
 
 static FAMILIES: &[&[Spec]] = &[
     string::read::COMMANDS,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::{Origin, Session};
-use crate::command::dispatch::execute::{CommandOutcome, close_session, execute};
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::{Proto, Reply};
+use crate::core::context::WorkerLocal;
+use crate::core::session::{Origin, Session};
+use crate::dispatch::execute::{CommandOutcome, close_session, execute};
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::{Proto, Reply};
 
 /// Pause before a command that had to wait runs again.
 const RETRY: Duration = Duration::from_millis(1);

@@ -2,36 +2,36 @@
 //!
 //! EXEC locks the shards of all queued commands and watched keys, checks the watch flag, and runs the queue.
 //! Writers set the flag under the key's lock, so EXEC misses no change. A transaction with a script first takes the
-//! [turn](crate::hub::scripting::turn), because it cannot restart. So does one that may add much memory, because all
+//! [turn](larder_hub::scripting::turn), because it cannot restart. So does one that may add much memory, because all
 //! share the room above `maxmemory`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::command::acl;
-use crate::command::acl::check::{AclRequest, DenialContext};
-use crate::command::cache::rule_effects;
-use crate::command::core::context::Cx;
-use crate::command::core::registry::Command;
-use crate::command::core::session::{ReplyMode, Session, Transaction, WatchedKey};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{
+use crate::acl;
+use crate::acl::check::{AclRequest, DenialContext};
+use crate::cache::rule_effects;
+use crate::core::context::Cx;
+use crate::core::registry::Command;
+use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{
     ALLOW_BUSY, DENYOOM, FAST, LOADING, MAY_REPLICATE, NOSCRIPT, SKIP_SLOWLOG, STALE, WRITE,
 };
-use crate::command::core::spec::key_spec::{KeySpec, RO};
-use crate::command::core::spec::rules::{GatewayRule, MultiRule};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::growth;
-use crate::command::dispatch::route;
-use crate::command::dispatch::{locks, run};
-use crate::command::scripting::flags::declares_no_writes;
-use crate::hub::Hub;
-use crate::hub::clients::flag;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::output::OutputMark;
-use crate::resp::shape::Shape;
+use crate::core::spec::key_spec::{KeySpec, RO};
+use crate::core::spec::rules::{GatewayRule, MultiRule};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::growth;
+use crate::dispatch::route;
+use crate::dispatch::{locks, run};
+use crate::scripting::flags::declares_no_writes;
+use larder_hub::Hub;
+use larder_hub::clients::flag;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::output::OutputMark;
+use larder_resp::shape::Shape;
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("multi", multi)

@@ -1,9 +1,9 @@
 //! Limits for memory outside of the store, whose defaults follow `maxmemory`.
 
-use crate::base::limits::buffer_bytes;
-use crate::config::error::InvalidValue;
-use crate::config::param::ValueKind;
-use crate::config::types::{Value, parse_memory};
+use crate::error::InvalidValue;
+use crate::param::ValueKind;
+use crate::types::{Value, parse_memory};
+use larder_base::limits::buffer_bytes;
 
 /// The value of `maxmemory-clients`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Parameter types with a fixed set of names: enumerations and keyspace event classes.
 
-use crate::config::error::InvalidValue;
-use crate::config::param::ValueKind;
-use crate::config::types::Value;
+use crate::error::InvalidValue;
+use crate::param::ValueKind;
+use crate::types::Value;
 
 /// An enumeration that a parameter can hold. A variant's first name is printed; further names are synonyms.
 trait Choice: Copy + PartialEq + 'static {
@@ -358,8 +358,8 @@ impl Value for KeyspaceEvents {
 #[cfg(test)]
 mod tests {
     use super::{EvictionPolicy, KeyspaceEvents, LogLevel};
-    use crate::config::param::ValueKind;
-    use crate::config::types::Value;
+    use crate::param::ValueKind;
+    use crate::types::Value;
 
     #[test]
     fn synonyms_are_read_and_never_printed() {

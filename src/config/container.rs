@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use crate::base::os::{OS, OperatingSystem};
+use larder_base::os::{OS, OperatingSystem};
 
 /// The name of the machine, which is that of the pod or the id of the container; empty if it is unknown.
 pub static MACHINE_NAME: LazyLock<String> = LazyLock::new(|| OS.machine_name());

@@ -1,8 +1,8 @@
 //! Settings from environment variables: `LARDER_MAXMEMORY_POLICY` sets `maxmemory-policy`.
 
-use crate::config::redis::Dialect;
-use crate::config::redis::passwords::PasswordVariables;
-use crate::config::sources::{Setting, Source};
+use crate::redis::Dialect;
+use crate::redis::passwords::PasswordVariables;
+use crate::sources::{Setting, Source};
 
 /// The beginning of the names of all variables.
 pub const PREFIX: &str = "LARDER_";
@@ -79,7 +79,7 @@ fn is_link(variable: &str, text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::Environment;
-    use crate::config::params::PARAMS;
+    use crate::params::PARAMS;
 
     fn read(list: &[(&str, &str)]) -> Environment {
         Environment::read(list.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())))

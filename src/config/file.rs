@@ -3,12 +3,12 @@
 //! Each setting has its file and line number, for errors. Writing is atomic: a temporary file is synced, then renamed
 //! over the old one.
 
-use crate::base::file;
-use crate::config::error::SettingError;
-use crate::config::param::{self, Param};
-use crate::config::params::{Config, PARAMS};
-use crate::config::secret::HIDDEN;
-use crate::config::sources::{Setting, Source};
+use crate::error::SettingError;
+use crate::param::{self, Param};
+use crate::params::{Config, PARAMS};
+use crate::secret::HIDDEN;
+use crate::sources::{Setting, Source};
+use larder_base::file;
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
@@ -230,9 +230,9 @@ pub fn replace(path: &Path, text: impl AsRef<[u8]>, has_secrets: bool) -> std::i
 #[cfg(test)]
 mod tests {
     use super::{is_redis_conf, parse, render, rewrite};
-    use crate::config::params::{Config, PARAMS};
-    use crate::config::redis::Dialect;
-    use crate::config::sources::configure;
+    use crate::params::{Config, PARAMS};
+    use crate::redis::Dialect;
+    use crate::sources::configure;
     use std::fs;
     use std::path::Path;
 
@@ -301,7 +301,7 @@ mod tests {
             ("requirepass", "a \"quoted\" # word\\"),
             ("latency-tracking-info-percentiles", "0 99.99"),
         ] {
-            let param = crate::config::param::find(name).expect(name);
+            let param = crate::param::find(name).expect(name);
             param.assign(&mut config, text).expect(name);
         }
         assert_eq!(read(&render(&config, &[])), config);

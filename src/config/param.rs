@@ -2,8 +2,8 @@
 //!
 //! Rows are constants. They hold no value, only the functions that read and write one in a [`Config`].
 
-use crate::config::error::InvalidValue;
-use crate::config::params::{Config, PARAMS};
+use crate::error::InvalidValue;
+use crate::params::{Config, PARAMS};
 
 /// Longest name that is compared to find a similar one; bounds the work per unknown name.
 const NAME_COMPARED_MAX: usize = 64;

@@ -6,25 +6,23 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::base::format::FormatLevels;
-use crate::base::limits::{
-    BACKLOG_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, READ_BYTES,
-    SHARDS_MAX,
-};
-use crate::base::rules::definition::RuleDefinitions;
-use crate::base::version::{REDIS_VERSION, RedisVersion};
-use crate::config::buffer_limits::{ClientsLimit, ScriptsLimit};
-use crate::config::choices::{
+use crate::buffer_limits::{ClientsLimit, ScriptsLimit};
+use crate::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
     LogFormat, LogLevel, TlsVersions, WriteAcks,
 };
-use crate::config::container;
-use crate::config::param::{self, Access, Param};
-use crate::config::persistence::{FileName, HostAndPort, SavePoints};
-use crate::config::secret::{Lines, Secret};
-use crate::config::types::{
-    BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
+use crate::container;
+use crate::param::{self, Access, Param};
+use crate::persistence::{FileName, HostAndPort, SavePoints};
+use crate::secret::{Lines, Secret};
+use crate::types::{BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value};
+use larder_base::format::FormatLevels;
+use larder_base::limits::{
+    BACKLOG_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, READ_BYTES,
+    SHARDS_MAX,
 };
+use larder_base::rules::definition::RuleDefinitions;
+use larder_base::version::{REDIS_VERSION, RedisVersion};
 
 /// Maximum of most integer parameters of Redis.
 const INT_MAX: i64 = i32::MAX as i64;
@@ -621,7 +619,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::{Config, PARAMS};
-    use crate::config::param;
+    use crate::param;
     use std::collections::HashSet;
 
     #[test]

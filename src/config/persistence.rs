@@ -1,8 +1,8 @@
 //! Value types of the parameters for snapshots and for replication from Redis.
 
-use crate::config::error::InvalidValue;
-use crate::config::param::ValueKind;
-use crate::config::types::Value;
+use crate::error::InvalidValue;
+use crate::param::ValueKind;
+use crate::types::Value;
 
 /// A name without a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

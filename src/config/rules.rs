@@ -1,10 +1,10 @@
 //! The prefix rules of the configuration: `prefix-rule`, and its short form `guard`.
 
-use crate::base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
-use crate::config::Config;
-use crate::config::error::{InvalidValue, SettingError};
-use crate::config::param::ValueKind;
-use crate::config::types::Value;
+use crate::Config;
+use crate::error::{InvalidValue, SettingError};
+use crate::param::ValueKind;
+use crate::types::Value;
+use larder_base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
 
 impl Value for RuleDefinitions {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {

@@ -4,10 +4,10 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::config::error::{InvalidValue, SettingError};
-use crate::config::param::ValueKind;
-use crate::config::types::Value;
-use crate::config::{Config, file};
+use crate::error::{InvalidValue, SettingError};
+use crate::param::ValueKind;
+use crate::types::Value;
+use crate::{Config, file};
 
 /// CONFIG GET shows this in place of a secret. Setting it changes nothing, so tools can restore what they have read.
 pub const HIDDEN: &str = "(hidden)";

@@ -4,13 +4,13 @@
 
 use std::collections::HashMap;
 
-use crate::base::limits::DATABASES_MAX;
-use crate::config::error::{InvalidValue, SettingError};
-use crate::config::param::{self, Param, ValueKind};
-use crate::config::params::Config;
-use crate::config::redis::disk::{self, AppendOnly};
-use crate::config::redis::parameters::{Effect, effect};
-use crate::config::redis::{Dialect, network_defaults};
+use crate::error::{InvalidValue, SettingError};
+use crate::param::{self, Param, ValueKind};
+use crate::params::Config;
+use crate::redis::disk::{self, AppendOnly};
+use crate::redis::parameters::{Effect, effect};
+use crate::redis::{Dialect, network_defaults};
+use larder_base::limits::DATABASES_MAX;
 
 /// The kind of place of a setting. A later variant overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,18 +3,18 @@
 //! A change is a transaction. All pairs are parsed into a copy, then the listeners apply it, and it is published
 //! only if all succeed. An error leaves everything unchanged.
 
-use crate::base::glob;
-use crate::base::lock::{Mutex, RwLock};
-use crate::config::error::{InvalidValue, SettingError};
-use crate::config::file;
-use crate::config::param::{self, Param};
-use crate::config::params::{Config, PARAMS};
-use crate::config::redis::Dialect;
-use crate::config::redis::disk::{self, AppendOnly};
-use crate::config::redis::parameters::{Effect, effect};
-use crate::config::redis::rewrite::{self, Replacement};
-use crate::config::secret::HIDDEN;
-use crate::config::sources::{Setting, Startup};
+use crate::error::{InvalidValue, SettingError};
+use crate::file;
+use crate::param::{self, Param};
+use crate::params::{Config, PARAMS};
+use crate::redis::Dialect;
+use crate::redis::disk::{self, AppendOnly};
+use crate::redis::parameters::{Effect, effect};
+use crate::redis::rewrite::{self, Replacement};
+use crate::secret::HIDDEN;
+use crate::sources::{Setting, Startup};
+use larder_base::glob;
+use larder_base::lock::{Mutex, RwLock};
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -533,7 +533,7 @@ impl ConfigReader {
 #[cfg(test)]
 mod tests {
     use super::{CommandSettings, ConfigError, ConfigStore};
-    use crate::config::params::Config;
+    use crate::params::Config;
     use std::sync::Arc;
 
     fn store() -> Arc<ConfigStore> {
@@ -597,7 +597,7 @@ mod tests {
     #[test]
     fn a_rejected_change_is_reverted_in_earlier_listeners() {
         let store = store();
-        let seen = Arc::new(crate::base::lock::Mutex::new(Vec::new()));
+        let seen = Arc::new(larder_base::lock::Mutex::new(Vec::new()));
         let log = Arc::clone(&seen);
         store.on_change(Box::new(move |old, new| {
             log.lock().push((old.hz, new.hz));

@@ -3,9 +3,9 @@
 //! Parsing never panics. Errors say what the argument must be, in Redis's words where Redis has them. Printed
 //! values parse back to the same value.
 
-use crate::config::container;
-use crate::config::error::InvalidValue;
-use crate::config::param::ValueKind;
+use crate::container;
+use crate::error::InvalidValue;
+use crate::param::ValueKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use toml_edit::{Array, Value as Toml};
 
@@ -53,18 +53,6 @@ pub fn print_memory(bytes: u64) -> String {
         }
     }
     bytes.to_string()
-}
-
-/// Bytes in Redis's human format, such as `1.50M`.
-pub fn human_memory(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.2}{}", UNITS[unit])
 }
 
 /// A memory size in the file: with a unit if it divides evenly, otherwise a plain number.
@@ -573,7 +561,7 @@ impl Value for NodeName {
 #[cfg(test)]
 mod tests {
     use super::{BindAddress, MemoryLimit, OutputLimits, Value, parse_memory, print_memory};
-    use crate::config::param::ValueKind;
+    use crate::param::ValueKind;
 
     #[test]
     fn memory_sizes_have_redis_units() {

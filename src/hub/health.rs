@@ -1,9 +1,9 @@
 //! The verdict on a single server, or on the cluster of a node. INFO, the metrics and the command line show this one.
 
-use crate::cluster::health::{self, Health, Observations, Verdict};
-use crate::config::choices::EvictionPolicy;
-use crate::hub::Hub;
-use crate::hub::cluster::NodeState;
+use crate::Hub;
+use crate::cluster::NodeState;
+use larder_cluster::health::{self, Health, Observations, Verdict};
+use larder_config::choices::EvictionPolicy;
 
 impl Hub {
     /// The worst problem of this process and of its cluster, if it has one. The caller may hold shard locks.

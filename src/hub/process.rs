@@ -3,8 +3,8 @@
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
-use crate::hub::import_monitor::ImportMonitor;
-use crate::hub::memory_headroom::MemoryHeadroom;
+use crate::memory::headroom::MemoryHeadroom;
+use crate::memory::import_monitor::ImportMonitor;
 
 /// Identity of this process, and settings that end with it.
 pub struct ProcessState {

@@ -5,7 +5,7 @@
 use tikv_jemalloc_ctl::stats_print::{Options, stats_print};
 use tikv_jemalloc_ctl::{Access, AsName, arenas, epoch, stats};
 
-use crate::base::os::{OS, OperatingSystem};
+use larder_base::os::{OS, OperatingSystem};
 
 /// Memory in bytes at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

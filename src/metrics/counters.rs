@@ -1,7 +1,7 @@
 //! Groups of counters that know their metrics. To add a counter, add a row to its group; INFO, CLUSTER INFO and the
 //! page for Prometheus iterate over the groups.
 
-use crate::metrics::catalog::Metric;
+use crate::catalog::Metric;
 
 /// A counter at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,8 @@ pub struct CounterSample {
 }
 
 /// Declares a struct of atomic counters. A row has the counter's name, its metric in
-/// [`catalog`](crate::metrics::catalog) and its label values.
+/// [`catalog`](crate::catalog) and its label values.
+#[macro_export]
 macro_rules! counters {
     ($(#[$attribute:meta])* pub struct $group:ident {
         $( $(#[$doc:meta])* $name:ident = $metric:ident [$($label:literal),*]; )+
@@ -26,10 +27,10 @@ macro_rules! counters {
 
         impl $group {
             /// The present value of every counter.
-            pub fn samples(&self) -> Vec<$crate::metrics::counters::CounterSample> {
-                vec![$( $crate::metrics::counters::CounterSample {
+            pub fn samples(&self) -> Vec<$crate::counters::CounterSample> {
+                vec![$( $crate::counters::CounterSample {
                     name: stringify!($name),
-                    metric: &$crate::metrics::catalog::$metric,
+                    metric: &$crate::catalog::$metric,
                     labels: &[$($label),*],
                     count: self.$name.load(std::sync::atomic::Ordering::Relaxed),
                 }, )+]
@@ -37,5 +38,3 @@ macro_rules! counters {
         }
     };
 }
-
-pub(crate) use counters;

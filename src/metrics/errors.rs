@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::base::lock::Mutex;
+use larder_base::lock::Mutex;
 
 /// Maximum number of distinct codes.
 const CODES_MAX: usize = 128;

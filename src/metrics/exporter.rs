@@ -1,16 +1,16 @@
 //! The Prometheus page, rendered from one [`MetricsSample`] per request.
 //!
 //! Counters and gauges go through a private recorder of `metrics-exporter-prometheus`.
-//! [`text`](crate::metrics::text) appends what that crate cannot express: the workers' histograms, seconds
+//! [`text`](crate::text) appends what that crate cannot express: the workers' histograms, seconds
 //! with fractions, and series that can disappear. No recorder is installed globally, and no command calls this module.
 
-use crate::base::os::CpuSeconds;
-use crate::metrics::catalog::{self, Kind, METRICS, Metric};
-use crate::metrics::counters::CounterSample;
-use crate::metrics::histogram::Distribution;
-use crate::metrics::prefixes::{self, PrefixSample};
-use crate::metrics::text::{TextPage, sorted};
-use crate::metrics::workers::{Totals, WorkerStats};
+use crate::catalog::{self, Kind, METRICS, Metric};
+use crate::counters::CounterSample;
+use crate::histogram::Distribution;
+use crate::prefixes::{self, PrefixSample};
+use crate::text::{TextPage, sorted};
+use crate::workers::{Totals, WorkerStats};
+use larder_base::os::CpuSeconds;
 use metrics::{Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use std::collections::BTreeSet;

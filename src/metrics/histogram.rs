@@ -173,7 +173,7 @@ impl Distribution {
 #[cfg(test)]
 mod tests {
     use super::{BUCKET_COUNT, Distribution, Histogram, POWERS_OF_TWO, bucket_end, bucket_of};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     fn of(durations_ns: &[u64]) -> Distribution {
         let histogram = Histogram::default();

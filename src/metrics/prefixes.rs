@@ -1,9 +1,9 @@
 //! The series of the prefix rules. They are written as text, so that they end with their rule.
 
-use crate::base::rules::counts::RuleCounts;
-use crate::base::rules::definition::RuleScope;
-use crate::metrics::catalog::{self, Metric};
-use crate::metrics::text::{HistogramSeries, TextPage};
+use crate::catalog::{self, Metric};
+use crate::text::{HistogramSeries, TextPage};
+use larder_base::rules::counts::RuleCounts;
+use larder_base::rules::definition::RuleScope;
 
 /// One prefix rule at one moment.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,8 @@
 //! Writer of Prometheus's text format, for histograms counted elsewhere and counters with fractions. The metrics
 //! crate accepts neither.
 
-use crate::metrics::catalog::Metric;
-use crate::metrics::histogram::Distribution;
+use crate::catalog::Metric;
+use crate::histogram::Distribution;
 use std::fmt::Write;
 
 /// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s, then 4 s and 17 s.
@@ -117,8 +117,8 @@ fn escaped(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::{TextPage, sorted};
-    use crate::metrics::catalog::{COMMAND_DURATION, WORKER_BUSY};
-    use crate::metrics::histogram::{Distribution, Histogram};
+    use crate::catalog::{COMMAND_DURATION, WORKER_BUSY};
+    use crate::histogram::{Distribution, Histogram};
 
     #[test]
     fn a_histogram_is_cumulative_and_ends_with_all() {

@@ -12,20 +12,20 @@ use tokio::sync::mpsc;
 
 use super::node::Node;
 use super::pubsub_state::DedupFilter;
-use super::raft::ProposeError;
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_table::{TableChange, TableVersion};
-use crate::hub::cluster::links::Link;
-use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
-use crate::peer::control::{doubles, recovery};
-use crate::peer::rpc::abridged::{self, ABRIDGED};
-use crate::peer::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
-use crate::peer::transport::frame::PeerHello;
-use crate::peer::transport::net::BoxFuture;
-use crate::peer::transport::peer_error::PeerError;
-use crate::peer::transport::pool::RequestHandler;
-use crate::peer::transport::threads::run_on;
-use crate::peer::{pubsub, reports, witnesses};
+use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
+use crate::control::{doubles, recovery};
+use crate::rpc::abridged::{self, ABRIDGED};
+use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
+use crate::transport::frame::PeerHello;
+use crate::transport::net::BoxFuture;
+use crate::transport::peer_error::PeerError;
+use crate::transport::pool::RequestHandler;
+use crate::transport::threads::run_on;
+use crate::{pubsub, reports, witnesses};
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_table::{TableChange, TableVersion};
+use larder_hub::cluster::links::Link;
+use larder_raft::ProposeError;
 
 /// Handles the messages of other nodes; see the module.
 pub struct RpcServer {

@@ -5,18 +5,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::base::text::duration;
-use crate::cluster::forecast::KeyCount;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::SlotTable;
-use crate::hub::cluster::NodeState;
-use crate::hub::events::key_estimates::KeyEstimates;
-use crate::hub::events::losses::LossWatch;
-use crate::hub::events::slots::SlotWatch;
-use crate::hub::events::{Event, EventKind, links, members};
-use crate::peer::gossip::metadata::NodeMetadata;
-use crate::peer::node::Node;
-use crate::peer::tick;
+use crate::gossip::metadata::NodeMetadata;
+use crate::node::Node;
+use crate::tick;
+use larder_base::text::duration;
+use larder_cluster::forecast::KeyCount;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::SlotTable;
+use larder_hub::cluster::NodeState;
+use larder_hub::events::key_estimates::KeyEstimates;
+use larder_hub::events::losses::LossWatch;
+use larder_hub::events::slots::SlotWatch;
+use larder_hub::events::{Event, EventKind, links, members};
 
 /// Time between two counts of this node's keys.
 const COUNT_PERIOD_MS: u64 = 1_000;

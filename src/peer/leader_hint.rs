@@ -2,9 +2,9 @@
 //!
 //! A wrong hint costs a request: the receiver names the leader that it knows, or another node is tried.
 
-use crate::base::lock::Mutex;
-use crate::base::rng::Rng;
-use crate::cluster::id::NodeId;
+use larder_base::lock::Mutex;
+use larder_base::rng::Rng;
+use larder_cluster::id::NodeId;
 
 /// The last known leader and voters, and the voter that relays requests; see the module.
 pub struct LeaderHint {
@@ -109,8 +109,8 @@ impl LeaderHint {
 #[cfg(test)]
 mod tests {
     use super::LeaderHint;
-    use crate::base::rng::Rng;
-    use crate::cluster::id::NodeId;
+    use larder_base::rng::Rng;
+    use larder_cluster::id::NodeId;
 
     fn id(number: u8) -> NodeId {
         NodeId([number; 20])

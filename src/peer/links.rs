@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use crate::cluster::id::NodeProcess;
-use crate::cluster::slot_table::{Member, SlotTable, TableChange};
-use crate::hub::events::EventKind;
-use crate::peer::node::Node;
-use crate::peer::tick;
+use crate::node::Node;
+use crate::tick;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_table::{Member, SlotTable, TableChange};
+use larder_hub::events::EventKind;
 
 /// Time between two rounds of probes.
 const PERIOD_MS: u64 = 500;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{Notify, watch};
 
-use crate::base::lock::{Mutex, RwLock};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{Member, MembershipState};
+use larder_base::lock::{Mutex, RwLock};
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{Member, MembershipState};
 
 /// The process of this node as a member; see the module.
 pub struct LocalMember {

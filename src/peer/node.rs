@@ -1,6 +1,6 @@
 //! A node of the cluster: the handles that its tasks share.
 //!
-//! The tasks run on the [`NodeThreads`]. Worker threads see only [`crate::hub::cluster`].
+//! The tasks run on the [`NodeThreads`]. Worker threads see only [`larder_hub::cluster`].
 //! `Node` makes no decisions: [`Consensus`] commits slot tables, [`LeaseGrantor`] grants leases, and
 //! [`SlotOwnership`] serves slots.
 
@@ -10,27 +10,27 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::base::clock::Clock;
-use crate::base::lock::Mutex;
-use crate::base::rng::Rng;
-use crate::cluster::absences::SnapshotProgress;
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_table::Member;
-use crate::hub::Hub;
-use crate::peer::gossip::membership::Gossip;
-use crate::peer::leader_hint::LeaderHint;
-use crate::peer::lease::grantor::LeaseGrantor;
-use crate::peer::local_member::LocalMember;
-use crate::peer::raft::Consensus;
-use crate::peer::replication::receiver::ReplicaReceiver;
-use crate::peer::replication::streams::ReplicaStreams;
-use crate::peer::rpc::abridged::{self, ABRIDGED};
-use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{LeaseRequest, RpcResponse};
-use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::table_client::TableClient;
-use crate::peer::transport::pool::Identity;
-use crate::peer::transport::threads::NodeThreads;
+use crate::gossip::membership::Gossip;
+use crate::leader_hint::LeaderHint;
+use crate::lease::grantor::LeaseGrantor;
+use crate::local_member::LocalMember;
+use crate::replication::receiver::ReplicaReceiver;
+use crate::replication::streams::ReplicaStreams;
+use crate::rpc::abridged::{self, ABRIDGED};
+use crate::rpc::client::RpcClient;
+use crate::rpc::message::{LeaseRequest, RpcResponse};
+use crate::slots::ownership::SlotOwnership;
+use crate::table_client::TableClient;
+use crate::transport::pool::Identity;
+use crate::transport::threads::NodeThreads;
+use larder_base::clock::Clock;
+use larder_base::lock::Mutex;
+use larder_base::rng::Rng;
+use larder_cluster::absences::SnapshotProgress;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_table::Member;
+use larder_hub::Hub;
+use larder_raft::Consensus;
 
 /// Arguments of [`Node::new`].
 pub struct NodeParts {

@@ -19,15 +19,15 @@ use tokio::time::sleep;
 
 use super::node::Node;
 use super::pubsub_state::{DedupFilter, PeerQueues};
-use crate::base::limits::{
+use crate::rpc::client::RpcClient;
+use crate::rpc::message::{self, RpcRequest};
+use crate::transport::frame::PeerHello;
+use larder_base::limits::{
     PUBSUB_COALESCE_AFTER, PUBSUB_COALESCE_MS, PUBSUB_PEER_QUEUE_BYTES, PUBSUB_PEER_QUEUE_MAX,
 };
-use crate::cluster::id::NodeId;
-use crate::hub::Hub;
-use crate::hub::pubsub::forward::{Batch, ForwardCounts, Scope};
-use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{self, RpcRequest};
-use crate::peer::transport::frame::PeerHello;
+use larder_cluster::id::NodeId;
+use larder_hub::Hub;
+use larder_hub::pubsub::forward::{Batch, ForwardCounts, Scope};
 
 /// Forwards the messages that clients of this node publish. `shared` tells the status how much waits in the
 /// queues.

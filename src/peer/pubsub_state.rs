@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::base::limits::{CLUSTER_NODES_MAX, PUBSUB_PEER_QUEUE_BYTES};
-use crate::base::lock::Mutex;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::SlotTable;
-use crate::peer::transport::frame::PeerHello;
+use crate::transport::frame::PeerHello;
+use larder_base::limits::{CLUSTER_NODES_MAX, PUBSUB_PEER_QUEUE_BYTES};
+use larder_base::lock::Mutex;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::SlotTable;
 
 /// Free bytes in the queue to each member.
 #[derive(Debug, Default)]
@@ -63,10 +63,10 @@ impl DedupFilter {
 #[cfg(test)]
 mod tests {
     use super::DedupFilter;
-    use crate::base::format::FormatLevels;
-    use crate::cluster::id::ClusterId;
-    use crate::cluster::slot_table::tests::{member, table_of};
-    use crate::peer::transport::frame::{LinkClass, PeerHello};
+    use crate::transport::frame::{LinkClass, PeerHello};
+    use larder_base::format::FormatLevels;
+    use larder_cluster::id::ClusterId;
+    use larder_cluster::slot_table::examples::{member, table_of};
 
     #[test]
     fn only_new_batches_of_members_are_accepted() {

@@ -1,4 +1,4 @@
-//! Fetches the reports of the other members for the [overview](crate::hub::overview), and answers their requests.
+//! Fetches the reports of the other members for the [overview](larder_hub::overview), and answers their requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::cluster::id::NodeId;
-use crate::hub::Hub;
-use crate::hub::overview::report::Report;
-use crate::peer::node::Node;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse};
+use crate::node::Node;
+use crate::rpc::message::{RpcRequest, RpcResponse};
+use larder_cluster::id::NodeId;
+use larder_hub::Hub;
+use larder_hub::overview::report::Report;
 
 /// A node that has not answered after this time is shown as unreachable.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);

@@ -6,49 +6,50 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, watch};
 
 use super::node::{Node, NodeParts};
-use super::raft::{
-    Consensus, ConsensusError, RaftTransport, StateFileError, Timing, TransportFuture, WriteMode,
-};
-use crate::base::format::FormatLevels;
-use crate::base::limits::BOOTSTRAP_MESSAGES_MAX;
-use crate::base::rng::Rng;
-use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
-use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_table::{ClientAddress, Member};
-use crate::hub::Hub;
-use crate::hub::cluster::PendingAdminRequest;
-use crate::hub::shutdown_signal::ShutdownMode;
-use crate::peer::control::bootstrap::{self, BootstrapContext};
-use crate::peer::control::bootstrap_files::{self, BootstrapFileError};
-use crate::peer::control::{
+use crate::control::bootstrap::{self, BootstrapContext};
+use crate::control::bootstrap_files::{self, BootstrapFileError};
+use crate::control::{
     admin, advertised_address, cleanup, controller, databases, departure, doubles, reconnect, recovery,
     registration, status,
 };
-use crate::peer::dispatch::RpcServer;
-use crate::peer::events;
-use crate::peer::gossip::membership::{Gossip, GossipConfig};
-use crate::peer::gossip::metadata::NodeMetadata;
-use crate::peer::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
-use crate::peer::lease::grantor::LeaseGrantor;
-use crate::peer::lease::{expiry, holder};
-use crate::peer::links;
-use crate::peer::pubsub;
-use crate::peer::pubsub_state::PeerQueues;
-use crate::peer::raft::node_identity;
-use crate::peer::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
-use crate::peer::reports;
-use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::RpcRequest;
-use crate::peer::slots::client_notices;
-use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::transport::net::{Net, PeerListener};
-use crate::peer::transport::noise::Secrets;
-use crate::peer::transport::pool::{ConnectionPool, Identity};
-use crate::peer::transport::threads::NodeThreads;
-use crate::peer::witnesses;
+use crate::dispatch::RpcServer;
+use crate::events;
+use crate::gossip::membership::{Gossip, GossipConfig};
+use crate::gossip::metadata::NodeMetadata;
+use crate::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
+use crate::lease::grantor::LeaseGrantor;
+use crate::lease::{expiry, holder};
+use crate::links;
+use crate::pubsub;
+use crate::pubsub_state::PeerQueues;
+use crate::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
+use crate::reports;
+use crate::rpc::client::RpcClient;
+use crate::rpc::message::RpcRequest;
+use crate::slots::client_notices;
+use crate::slots::ownership::SlotOwnership;
+use crate::transport::net::{Net, PeerListener};
+use crate::transport::noise::Secrets;
+use crate::transport::pool::{ConnectionPool, Identity};
+use crate::transport::threads::NodeThreads;
+use crate::witnesses;
+use larder_base::format::FormatLevels;
+use larder_base::limits::BOOTSTRAP_MESSAGES_MAX;
+use larder_base::rng::Rng;
+use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder_cluster::saved_node::SavedNode;
+use larder_cluster::slot_table::{ClientAddress, Member};
+use larder_hub::Hub;
+use larder_hub::cluster::PendingAdminRequest;
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+use larder_raft::node_identity;
+use larder_raft::{
+    Consensus, ConsensusError, RaftTransport, StateFileError, Timing, TransportFuture, WriteMode,
+};
 
 /// Settings of a node.
 #[derive(Clone, Debug)]
@@ -181,7 +182,18 @@ fn metadata_of(member: &Member) -> NodeMetadata {
 ///
 /// # Errors
 /// The node cannot listen, or its data directory cannot be used. The text is one line for the operator.
-pub async fn start(
+pub fn start(
+    hub: Arc<Hub>,
+    config: NodeConfig,
+    net: Arc<dyn Net>,
+    threads: NodeThreads,
+    rng: Rng,
+) -> LocalBoxFuture<'static, Result<Arc<Node>, StartError>> {
+    // The body of an `async fn` is compiled in the crate that awaits it. The box keeps the node's tasks in this crate.
+    Box::pin(start_tasks(hub, config, net, threads, rng))
+}
+
+async fn start_tasks(
     hub: Arc<Hub>,
     config: NodeConfig,
     net: Arc<dyn Net>,
@@ -210,7 +222,7 @@ pub async fn start(
     let seeds = start_seeds(&config, has_joined, &hub)?;
     let gossip_config = config.gossip(id, incarnation, rng.next_u64());
     let gossip = Gossip::start(gossip_config, pool.clone(), metadata_of(&member), seeds.addresses());
-    let timing = Timing { node_timeout_ms: config.node_timeout_ms };
+    let timing = Timing { node_timeout_ms: config.node_timeout_ms, align_pause: crate::tick::time_within_ms };
     let transport = Arc::new(RpcRaftTransport { rpc: Arc::clone(&rpc) });
     let consensus = Consensus::open(storage, transport, timing, Rng::seeded(rng.next_u64())).await;
     let consensus = consensus.map_err(StartError::Consensus)?;

@@ -9,16 +9,16 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::base::clock::Clock;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{ChangeError, SlotTable, TableChange, TableVersion};
-use crate::peer::gossip::membership::Gossip;
-use crate::peer::leader_hint::LeaderHint;
-use crate::peer::raft::{Consensus, ProposeError};
-use crate::peer::rpc::abridged::{self, ABRIDGED};
-use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse};
-use crate::peer::slots::ownership::SlotOwnership;
+use crate::gossip::membership::Gossip;
+use crate::leader_hint::LeaderHint;
+use crate::rpc::abridged::{self, ABRIDGED};
+use crate::rpc::client::RpcClient;
+use crate::rpc::message::{RpcRequest, RpcResponse};
+use crate::slots::ownership::SlotOwnership;
+use larder_base::clock::Clock;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{ChangeError, SlotTable, TableChange, TableVersion};
+use larder_raft::{Consensus, ProposeError};
 
 /// Time limit for finding the leader.
 const SUBMIT_TIMEOUT_MS: u64 = 3_000;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::base::cpu_yield::yield_cpu;
-use crate::peer::transport::threads::task_result;
-use crate::store::keyspace::Keyspace;
-use crate::store::shard_set::ShardSet;
+use crate::transport::threads::task_result;
+use larder_base::cpu_yield::yield_cpu;
+use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::ShardSet;
 
 /// Longest wait for the lock of a shard. A command may hold it for longer than a lease.
 pub const LOCK_WAIT: Duration = Duration::from_millis(1);

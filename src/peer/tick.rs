@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep, timeout_at};
 
-use crate::base::clock::system_boot_ns;
+use larder_base::clock::system_boot_ns;
 
 /// Time between two ticks, and so the period of the most frequent tasks.
 pub const TICK_MS: u64 = 128;

@@ -1,4 +1,4 @@
-//! Asks the [witnesses](crate::cluster::slot_table::witnesses) for the gateway's reads from replicas, and answers the
+//! Asks the [witnesses](larder_cluster::slot_table::witnesses) for the gateway's reads from replicas, and answers the
 //! questions of other nodes. No message is sent while all primaries answer.
 //!
 //! Each member has at most one open request, so one that does not respond delays no other.
@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::witnesses::Statement;
-use crate::hub::cluster::witnesses::Audience;
-use crate::peer::node::Node;
-use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
+use crate::node::Node;
+use crate::rpc::message::{self, RpcRequest, RpcResponse};
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::witnesses::Statement;
+use larder_hub::cluster::witnesses::Audience;
 
 /// Pause before a member is asked again, so that a flood of reads leaves the control threads time for leases.
 const PAUSE_MS: u64 = 1;

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::base::file::{create, sync_directory_of, with_suffix};
-use crate::base::os::{OS, OperatingSystem};
-use crate::base::text::counted;
-use crate::config::types::human_memory;
-use crate::hub::Hub;
-use crate::hub::persistence::SavePace;
-use crate::persistence::save::{SaveOptions, write_snapshot};
+use crate::save::{SaveOptions, write_snapshot};
+use larder_base::file::{create, sync_directory_of, with_suffix};
+use larder_base::os::{OS, OperatingSystem};
+use larder_base::text::counted;
+use larder_base::text::human_memory;
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::SavePace;
 
 /// Bytes after which a background snapshot syncs its file and drops it from the page cache. Dirty pages count
 /// towards a container's memory.

@@ -10,14 +10,14 @@ use std::time::Duration;
 use anyhow::Context;
 use tracing::{error, info, warn};
 
-use crate::hub::Hub;
-use crate::hub::persistence::{PrimaryLink, Restriction, SavePace};
-use crate::hub::shutdown_signal::ShutdownMode;
-use crate::persistence::file;
-use crate::persistence::redis::follow::local;
-use crate::persistence::redis::serve;
-use crate::persistence::save::SaveOptions;
-use crate::persistence::upgrade::Program;
+use crate::file;
+use crate::redis::follow::local;
+use crate::redis::serve;
+use crate::save::SaveOptions;
+use crate::upgrade::Program;
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 
 /// Longest time between two checks. The conditions of `save` are in seconds.
 const CHECK: Duration = Duration::from_secs(1);

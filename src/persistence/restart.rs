@@ -10,19 +10,19 @@ use std::sync::Arc;
 use anyhow::{anyhow, bail};
 use tracing::{error, info, warn};
 
-use crate::base::file::{create, create_directory, open, with_suffix};
-use crate::base::text::counted;
-use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_set::SlotSet;
-use crate::config::Config;
-use crate::config::types::human_memory;
-use crate::hub::Hub;
-use crate::hub::persistence::{Ending, Restriction, SavePace};
-use crate::persistence::file::{self, ReplacingFile};
-use crate::persistence::jobs::JobRunner;
-use crate::persistence::load::{self, Loaded};
-use crate::persistence::save::SaveOptions;
-use crate::persistence::upgrade::{self, Program};
+use crate::file::{self, ReplacingFile};
+use crate::jobs::JobRunner;
+use crate::load::{self, Loaded};
+use crate::save::SaveOptions;
+use crate::upgrade::{self, Program};
+use larder_base::file::{create, create_directory, open, with_suffix};
+use larder_base::text::counted;
+use larder_base::text::human_memory;
+use larder_cluster::saved_node::SavedNode;
+use larder_cluster::slot_set::SlotSet;
+use larder_config::Config;
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::{Ending, Restriction, SavePace};
 
 /// A snapshot to be loaded.
 pub struct Snapshot {

@@ -5,19 +5,19 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
-use crate::base::clock::thread_cpu_ns;
-use crate::base::cpu_yield::yield_cpu;
-use crate::base::rng::Rng;
-use crate::base::version;
-use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_set::SlotSet;
-use crate::command::core::cover::format_ranges;
-use crate::hub::Hub;
-use crate::hub::persistence::{Restriction, SavePace};
-use crate::rdb::version::RdbVersion;
-use crate::rdb::writer::SnapshotWriter;
-use crate::store::capture::records::RecordBuffer;
-use crate::store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
+use larder_base::clock::thread_cpu_ns;
+use larder_base::cpu_yield::yield_cpu;
+use larder_base::rng::Rng;
+use larder_base::version;
+use larder_cluster::saved_node::SavedNode;
+use larder_cluster::slot_set::SlotSet;
+use larder_command::core::cover::format_ranges;
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::{Restriction, SavePace};
+use larder_rdb::version::RdbVersion;
+use larder_rdb::writer::SnapshotWriter;
+use larder_store::capture::records::RecordBuffer;
+use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub const NODE_FIELD: &str = "larder-node";

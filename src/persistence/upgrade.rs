@@ -28,20 +28,20 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
 
-use crate::base::format::FormatLevels;
-use crate::base::os::{OS, OperatingSystem};
-use crate::base::rules::definition::print_lines;
-use crate::base::text::counted;
-use crate::base::version::LARDER_VERSION;
-use crate::command::acl::sources::LocalUsers;
-use crate::config::environment::UPGRADE_VARIABLE;
-use crate::config::redis::is_server_program;
-use crate::config::store::{ChangedParameter, ConfigStore};
-use crate::config::types::human_memory;
-use crate::config::{container, param};
-use crate::hub::Hub;
-use crate::hub::persistence::{Ending, Restriction, UpgradeRequest};
-use crate::persistence::save::{SaveOptions, write_snapshot};
+use crate::save::{SaveOptions, write_snapshot};
+use larder_base::format::FormatLevels;
+use larder_base::os::{OS, OperatingSystem};
+use larder_base::rules::definition::print_lines;
+use larder_base::text::counted;
+use larder_base::text::human_memory;
+use larder_base::version::LARDER_VERSION;
+use larder_command::acl::sources::LocalUsers;
+use larder_config::environment::UPGRADE_VARIABLE;
+use larder_config::redis::is_server_program;
+use larder_config::store::{ChangedParameter, ConfigStore};
+use larder_config::{container, param};
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::{Ending, Restriction, UpgradeRequest};
 
 /// Descriptors that one message can pass on Linux.
 const DESCRIPTORS_MAX: usize = 253;

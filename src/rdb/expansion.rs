@@ -2,8 +2,8 @@
 //!
 //! A malformed payload is counted up to its fault, where decoding ends, too.
 
-use crate::rdb::skip;
-use crate::store::value::rdb::{RdbReader, opcode};
+use crate::skip;
+use larder_store::value::rdb::{RdbReader, opcode};
 
 /// The decompressed bytes of a DUMP payload.
 pub fn of_value(payload: &[u8]) -> usize {

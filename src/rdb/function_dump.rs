@@ -4,8 +4,8 @@
 //! Input is untrusted: decoding never panics, and the decompressed sources share one limit,
 //! [`DECOMPRESSED_MAX_BYTES`].
 
-use crate::rdb::value_dump;
-use crate::store::value::rdb::{DECOMPRESSED_MAX_BYTES, opcode, put_text, take_text};
+use crate::value_dump;
+use larder_store::value::rdb::{DECOMPRESSED_MAX_BYTES, opcode, put_text, take_text};
 
 /// Opcode of the format that only release candidates of Redis 7.0 wrote.
 const LIBRARY_PRERELEASE: u8 = 246;
@@ -61,7 +61,7 @@ pub fn read(payload: &[u8]) -> Result<Vec<Vec<u8>>, InvalidFunctionDump> {
 #[cfg(test)]
 mod tests {
     use super::{InvalidFunctionDump, VERSION, read, write};
-    use crate::rdb::value_dump;
+    use crate::value_dump;
     use proptest::{prop_assert_eq, proptest};
 
     /// FUNCTION DUMP of two libraries by redis-server 7.0.15.

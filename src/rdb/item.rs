@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::rdb::skip;
-use crate::store::attributes::Attributes;
-use crate::store::capture::records::{ATTRIBUTES_FIELD, KeyMeta, put_attributes};
-use crate::store::value::rdb::{MalformedValue, RdbReader, opcode};
+use crate::skip;
+use larder_store::attributes::Attributes;
+use larder_store::capture::records::{ATTRIBUTES_FIELD, KeyMeta, put_attributes};
+use larder_store::value::rdb::{MalformedValue, RdbReader, opcode};
 
 /// Length of the magic word and the version at the start of a file.
 pub const HEADER_BYTES: usize = 9;

@@ -3,8 +3,8 @@
 
 use std::io::{self, Read};
 
-use crate::base::crc64::continue_crc64;
-use crate::rdb::item::{self, Format, FormatError, HEADER_BYTES, Item};
+use crate::item::{self, Format, FormatError, HEADER_BYTES, Item};
+use larder_base::crc64::continue_crc64;
 
 /// Bytes of one read.
 const READ_BYTES: usize = 256 * 1024;

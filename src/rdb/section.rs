@@ -16,9 +16,9 @@ use std::io::{self, Read};
 
 use memchr::memmem::Finder;
 
-use crate::base::crc64::continue_crc64;
-use crate::rdb::item::{Format, HEADER_BYTES};
-use crate::rdb::reader::Batch;
+use crate::item::{Format, HEADER_BYTES};
+use crate::reader::Batch;
+use larder_base::crc64::continue_crc64;
 
 /// Name of the first field of a file.
 pub(super) const FILE_FIELD: &str = "larder-file";

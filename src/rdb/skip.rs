@@ -1,9 +1,9 @@
 //! Finds the end of an encoded value without decoding it. Each loop reads at least one byte in each round, so the work
 //! is linear in the input.
 
-use crate::rdb::item::Vendor;
-use crate::store::value::rdb::{MalformedValue, RdbReader, kind};
-use crate::store::value::stream::ID_BYTES;
+use crate::item::Vendor;
+use larder_store::value::rdb::{MalformedValue, RdbReader, kind};
+use larder_store::value::stream::ID_BYTES;
 
 /// Bytes of a time in Unix ms, a 64-bit integer or a double.
 const WORD_BYTES: usize = 8;

@@ -2,15 +2,15 @@
 
 use std::io::{self, Read};
 
-use crate::base::crc64::{continue_crc64, crc64};
-use crate::rdb::item::{self, Format, FormatError, Item};
-use crate::rdb::reader::{Batch, BatchReader, ReadError};
-use crate::rdb::section::{self, SectionReader};
-use crate::rdb::version::RdbVersion;
-use crate::rdb::writer::SnapshotWriter;
-use crate::store::capture::records::{KeyMeta, RecordBuffer};
-use crate::store::value::ValueRef;
-use crate::store::value::rdb::{self, Dialect};
+use crate::item::{self, Format, FormatError, Item};
+use crate::reader::{Batch, BatchReader, ReadError};
+use crate::section::{self, SectionReader};
+use crate::version::RdbVersion;
+use crate::writer::SnapshotWriter;
+use larder_base::crc64::{continue_crc64, crc64};
+use larder_store::capture::records::{KeyMeta, RecordBuffer};
+use larder_store::value::ValueRef;
+use larder_store::value::rdb::{self, Dialect};
 
 /// A file with one section for each value. The keys are `0`, `1` and so on.
 fn file_of(id: u64, values: &[&[u8]]) -> Vec<u8> {

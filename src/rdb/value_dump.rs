@@ -4,12 +4,12 @@
 //! A string's attributes follow its value, as the same auxiliary field as in a file. Redis and Valkey read only the
 //! value.
 
-use crate::base::crc64::crc64;
-use crate::rdb::item::read_attributes;
-use crate::store::attributes::Attributes;
-use crate::store::capture::records::ATTRIBUTES_FIELD;
-use crate::store::value::rdb::{self, Dialect, MalformedValue, RdbReader, kind, opcode};
-use crate::store::value::{Thresholds, Value, ValueRef};
+use crate::item::read_attributes;
+use larder_base::crc64::crc64;
+use larder_store::attributes::Attributes;
+use larder_store::capture::records::ATTRIBUTES_FIELD;
+use larder_store::value::rdb::{self, Dialect, MalformedValue, RdbReader, kind, opcode};
+use larder_store::value::{Thresholds, Value, ValueRef};
 
 /// RDB version and checksum.
 pub const FOOTER_BYTES: usize = 10;
@@ -110,7 +110,7 @@ pub fn read_body<'a>(
 #[cfg(test)]
 mod tests {
     use super::{InvalidDump, read, write};
-    use crate::store::value::{Thresholds, Value, ValueRef};
+    use larder_store::value::{Thresholds, Value, ValueRef};
 
     #[test]
     fn payloads_match_redis() {

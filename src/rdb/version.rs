@@ -1,8 +1,8 @@
 //! The RDB versions that Larder writes. They differ only in hashes with field TTLs, for which Redis and Valkey each have
 //! an encoding that the other refuses.
 
-use crate::rdb::item::HEADER_BYTES;
-use crate::store::value::rdb::Dialect;
+use crate::item::HEADER_BYTES;
+use larder_store::value::rdb::Dialect;
 
 /// An RDB version, named after the first release that reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

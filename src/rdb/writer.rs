@@ -2,12 +2,12 @@
 
 use std::io::{self, Write};
 
-use crate::base::crc64::continue_crc64;
-use crate::base::slot::SLOT_COUNT;
-use crate::rdb::section::{FILE_FIELD, Trailer};
-use crate::rdb::version::RdbVersion;
-use crate::store::capture::records::RecordBuffer;
-use crate::store::value::rdb::{opcode, put_text};
+use crate::section::{FILE_FIELD, Trailer};
+use crate::version::RdbVersion;
+use larder_base::crc64::continue_crc64;
+use larder_base::slot::SLOT_COUNT;
+use larder_store::capture::records::RecordBuffer;
+use larder_store::value::rdb::{opcode, put_text};
 
 /// Bytes from which a section ends after the next record. A damaged byte costs the keys of one section.
 const SECTION_BYTES: u64 = 1 << 20;

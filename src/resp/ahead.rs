@@ -3,9 +3,9 @@
 //! It takes only ordinary requests of moderate size, which nearly all are. It stops before any other input, which is
 //! left to the [`Scanner`](super::request::Scanner) of the connection. That alone reports errors.
 
-use crate::base::limits::{ARGS_RETAINED_MAX, BULK_LIMIT_MIN};
-use crate::resp::args::{Args, Range32};
-use crate::resp::request::short_number;
+use crate::args::{Args, Range32};
+use crate::request::short_number;
+use larder_base::limits::{ARGS_RETAINED_MAX, BULK_LIMIT_MIN};
 
 /// Bytes that one scan examines. So no argument can exceed `proto-max-bulk-len`.
 const SCANNED_BYTES_MAX: usize = 256 * 1024;

@@ -6,7 +6,7 @@
 //!
 //! Arguments are arbitrary bytes; nothing here interprets them.
 
-use crate::base::num::IntegerText;
+use larder_base::num::IntegerText;
 use smallvec::SmallVec;
 use std::fmt;
 use std::ops::Index;

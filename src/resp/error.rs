@@ -4,7 +4,7 @@
 //! errorstats counts. The reply writer replaces CR and LF by blanks. A handler that returns an error has changed
 //! nothing and written no reply.
 
-use crate::resp::args::Args;
+use crate::args::Args;
 use std::borrow::Cow;
 use std::fmt;
 
@@ -295,7 +295,7 @@ pub enum ProtocolError {
     TooBigLength,
     /// An inline request exceeds its maximum length.
     TooBigInline,
-    /// The request exceeds [`REQUEST_MAX_BYTES`](crate::base::limits::REQUEST_MAX_BYTES).
+    /// The request exceeds [`REQUEST_MAX_BYTES`](larder_base::limits::REQUEST_MAX_BYTES).
     TooBigRequest,
     /// The received requests exceed `client-query-buffer-limit`.
     TooMuchInput,
@@ -343,7 +343,7 @@ impl std::error::Error for ProtocolError {}
 #[cfg(test)]
 mod tests {
     use super::{Error, ProtocolError};
-    use crate::resp::args::OwnedArgs;
+    use crate::args::OwnedArgs;
 
     #[test]
     fn formatted_lines_match_redis() {

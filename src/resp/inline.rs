@@ -6,7 +6,7 @@
 //!
 //! Parsing is linear in the length of the line, which the scanner limits.
 
-use crate::resp::args::Range32;
+use crate::args::Range32;
 
 /// A quote is not closed, or closes within a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +120,7 @@ fn hex(digit: u8) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::{UnbalancedQuotes, split};
-    use crate::resp::args::Args;
+    use crate::args::Args;
 
     fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
         let mut bytes = Vec::new();

@@ -4,8 +4,8 @@
 //! only appended, and move at most once. The buffer does not interpret its content. It only knows where its writer
 //! has noted an error, and that note stays with the error when output is cut or moved.
 
-use crate::base::limits;
 use bytes::Bytes;
+use larder_base::limits;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
@@ -361,9 +361,9 @@ fn insert(into: &mut Vec<u8>, at: usize, bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::limits::{REPLY_RETAINED_BYTES, SHARED_REPLY_MIN};
-    use crate::resp::reply::{Proto, Reply};
+    use crate::reply::{Proto, Reply};
     use bytes::Bytes;
+    use larder_base::limits::{REPLY_RETAINED_BYTES, SHARED_REPLY_MIN};
     use proptest::prelude::{prop_assert_eq, proptest};
     use std::io::IoSlice;
 

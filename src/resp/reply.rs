@@ -11,12 +11,12 @@
 //! The writer remembers its errors until the connection [takes](Reply::take_errors) them for the statistics. So an error
 //! must be written by [`Reply::error`], [`Reply::error_line`] or [`Reply::relay`], and never by [`Reply::raw`].
 
-use crate::base::limits;
-use crate::base::num::{DoubleText, IntegerText};
-use crate::resp::error::Error;
-use crate::resp::output::{Output, OutputMark};
-use crate::resp::reply_framing::find_errors;
+use crate::error::Error;
+use crate::output::{Output, OutputMark};
+use crate::reply_framing::find_errors;
 use bytes::Bytes;
+use larder_base::limits;
+use larder_base::num::{DoubleText, IntegerText};
 use std::fmt::{self, Write};
 use std::io::IoSlice;
 
@@ -574,9 +574,9 @@ impl Write for OneLine<'_> {
 #[cfg(test)]
 mod tests {
     use super::{Proto, Reply, SHORT_MAX};
-    use crate::base::limits::{REPLY_MOVE_MAX_BYTES, SHARED_REPLY_MIN};
-    use crate::resp::error::Error;
+    use crate::error::Error;
     use bytes::Bytes;
+    use larder_base::limits::{REPLY_MOVE_MAX_BYTES, SHARED_REPLY_MIN};
     use std::io::IoSlice;
 
     fn pending(reply: &Reply) -> Vec<u8> {

@@ -6,7 +6,7 @@
 //!
 //! A reply is only delimited, not validated; clients may still reject it.
 
-use crate::base::num;
+use larder_base::num;
 
 /// Longest line of a header or simple reply.
 const LINE_MAX_BYTES: usize = 64 * 1024;

@@ -6,16 +6,16 @@
 //! Scanning resumes where it stopped, so its cost is linear in the length of the request. The result does not
 //! depend on how the input was split into reads. The scanner never recurses, copies only the words of inline
 //! requests, and does not allocate in the steady state. A large count or length reserves no memory before its
-//! bytes arrive. All limits are in [`RequestLimits`] and [`crate::base::limits`].
+//! bytes arrive. All limits are in [`RequestLimits`] and [`larder_base::limits`].
 //!
 //! Errors have Redis's texts. Unlike Redis, the scanner rejects a line or bulk string without CR LF, and a NUL
 //! byte in an inline request, where Redis would wait for more input.
 
-use crate::base::limits;
-use crate::base::num;
-use crate::resp::args::{Args, Range32};
-use crate::resp::error::ProtocolError;
-use crate::resp::inline;
+use crate::args::{Args, Range32};
+use crate::error::ProtocolError;
+use crate::inline;
+use larder_base::limits;
+use larder_base::num;
 
 /// Limits for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -400,8 +400,8 @@ fn incomplete(wanted: usize, have: usize) -> ScanExit {
 #[cfg(test)]
 mod tests {
     use super::{RequestLimits, Scan, Scanner};
-    use crate::base::limits;
-    use crate::resp::error::ProtocolError;
+    use crate::error::ProtocolError;
+    use larder_base::limits;
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
     use redis_protocol::resp2::decode::decode;
     use redis_protocol::resp2::types::OwnedFrame;

@@ -4,9 +4,9 @@
 //! One shape covers both protocol versions. In RESP2, a map is a flat array, a set an array, a double its text, a
 //! boolean 0 or 1, and verbatim text a bulk string. Errors are always allowed and not part of a shape.
 
-use crate::base::{long_double, num};
-use crate::resp::reply::Proto;
-use crate::resp::reply_framing::split_elements;
+use crate::reply::Proto;
+use crate::reply_framing::split_elements;
+use larder_base::{long_double, num};
 
 /// The shape of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +125,7 @@ fn is_double(text: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::Shape;
-    use crate::resp::reply::Proto::{self, Resp2, Resp3};
+    use crate::reply::Proto::{self, Resp2, Resp3};
 
     fn fits(shape: &Shape, bytes: &[u8], proto: Proto) -> bool {
         shape.check(bytes, proto).is_ok()

@@ -13,7 +13,7 @@ use std::ffi::{CStr, c_int, c_void};
 
 use mlua::{Error, Function, Lua, MultiValue, Table, Value, ffi};
 
-use crate::script::{host_bridge, pace};
+use crate::{host_bridge, pace};
 
 /// Most arguments that mlua gets from the stack. It can refer to this many values at a time, of which the engine needs some.
 const ARGUMENTS_MAX: c_int = 8000;

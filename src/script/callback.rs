@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use mlua::{Error, FromLuaMulti, Function, IntoLuaMulti, Lua, MultiValue};
 
-use crate::script::c_api::{self, ExcessArguments};
+use crate::c_api::{self, ExcessArguments};
 
 /// Stack levels from which a call counts as near the nesting limit, which is 200 calls through C.
 const DEEP_LEVELS: usize = 100;
@@ -41,7 +41,7 @@ pub fn create<A: FromLuaMulti, R: IntoLuaMulti>(
 }
 
 /// Creates a Lua function whose arguments are a command of any length. `body` must pass them to
-/// [`stage`](crate::script::convert::call_arguments::stage).
+/// [`stage`](crate::convert::call_arguments::stage).
 ///
 /// # Errors
 /// Out of memory.

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use crate::resp::args::Args;
-use crate::resp::reply::Proto;
+use larder_resp::args::Args;
+use larder_resp::reply::Proto;
 
 /// Log level of `redis.log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub trait Host {
     /// The script must end; `reply` is then unused.
     fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>, max_bytes: usize) -> Result<(), ScriptAbort>;
 
-    /// Checks whether the script must end. The hook calls it at its [`pace`](crate::script::pace), and so do long-running
+    /// Checks whether the script must end. The hook calls it at its [`pace`](crate::pace), and so do long-running
     /// library functions.
     ///
     /// # Errors

@@ -13,14 +13,14 @@ use mlua::state::{GcIncParams, GcMode};
 use mlua::{Error, Lua, Value};
 use scoped_tls_hkt::scoped_thread_local;
 
-use crate::resp::args::{Args, Range32};
-use crate::resp::reply::Proto;
-use crate::script::callback::Collector;
-use crate::script::engine::SMALL_HEAP_BYTES;
-use crate::script::failure::{self, CaughtError, RaisedError};
-use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
-use crate::script::lib::drand48::Drand48;
-use crate::script::pace;
+use crate::callback::Collector;
+use crate::engine::SMALL_HEAP_BYTES;
+use crate::failure::{self, CaughtError, RaisedError};
+use crate::host::{Host, ScriptAbort, ScriptLogLevel};
+use crate::pace;
+use crate::stdlib::drand48::Drand48;
+use larder_resp::args::{Args, Range32};
+use larder_resp::reply::Proto;
 
 /// Largest capacity of a buffer that is kept for the next command. Larger requests and replies share the memory limit with
 /// the heap.

@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, Table, Value, Variadic};
 
-use crate::script::failure::RaisedError;
-use crate::script::host_bridge::HostBridge;
-use crate::script::{c_api, callback};
+use crate::failure::RaisedError;
+use crate::host_bridge::HostBridge;
+use crate::{c_api, callback};
 
 /// Redis's error for a write to a read-only table.
 const READ_ONLY: &str = "Attempt to modify a readonly table";

@@ -5,15 +5,15 @@ use std::rc::Rc;
 use mlua::{Error, Lua, LuaString, MultiValue, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 
-use crate::base::version::RedisVersion;
-use crate::resp::reply::Proto;
-use crate::script::callback;
-use crate::script::convert::call_arguments;
-use crate::script::convert::resp_to_lua::{self, CommonStrings, LuaReply};
-use crate::script::failure::RaisedError;
-use crate::script::host::ScriptLogLevel;
-use crate::script::host_bridge::HostBridge;
-use crate::script::readonly_tables::error_table;
+use crate::callback;
+use crate::convert::call_arguments;
+use crate::convert::resp_to_lua::{self, CommonStrings, LuaReply};
+use crate::failure::RaisedError;
+use crate::host::ScriptLogLevel;
+use crate::host_bridge::HostBridge;
+use crate::readonly_tables::error_table;
+use larder_base::version::RedisVersion;
+use larder_resp::reply::Proto;
 
 /// All bits that `redis.set_repl` accepts.
 const REPL_ALL: i64 = 3;

@@ -9,13 +9,13 @@ use std::rc::Rc;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaString, Table, Value, Variadic};
 
-use crate::script::callback::{self, Collector};
-use crate::script::failure::{RaisedError, SANDBOX_SOURCE};
-use crate::script::host_bridge::HostBridge;
-use crate::script::lib::drand48::Drand48;
-use crate::script::lib::{standard, string};
-use crate::script::readonly_tables::{self, ReadonlyTables, type_name};
-use crate::script::timed_compile;
+use crate::callback::{self, Collector};
+use crate::failure::{RaisedError, SANDBOX_SOURCE};
+use crate::host_bridge::HostBridge;
+use crate::readonly_tables::{self, ReadonlyTables, type_name};
+use crate::stdlib::drand48::Drand48;
+use crate::stdlib::{standard, string};
+use crate::timed_compile;
 
 /// Globals taken from Lua unchanged.
 const GLOBALS: &[&str] = &[

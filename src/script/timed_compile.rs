@@ -5,8 +5,8 @@
 
 use mlua::{Error, Function, Lua, Table};
 
-use crate::base::clock::thread_cpu_ns;
-use crate::script::failure;
+use crate::failure;
+use larder_base::clock::thread_cpu_ns;
 
 /// Shorter sources take a few milliseconds at worst.
 const TIMED_MIN_BYTES: usize = 8 * 1024;

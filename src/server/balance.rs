@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::server::connection::scratch::WorkerContext;
-use crate::server::connection::transfer::{ConnectionSlot, HandoffTiming};
-use crate::server::worker::WorkerHandle;
+use crate::connection::scratch::WorkerContext;
+use crate::connection::transfer::{ConnectionSlot, HandoffTiming};
+use crate::worker::WorkerHandle;
 
 /// Load above which a worker gives connections away.
 const LOADED_PERMILLE: u64 = 800;

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use tokio::task::yield_now;
 
-use crate::base::limits::{PUBSUB_DELIVERY_MESSAGES, PUBSUB_DELIVERY_SUBSCRIBERS};
-use crate::hub::Hub;
-use crate::hub::pubsub::forward::{Records, Scope};
-use crate::server::connection::scratch::WorkerContext;
+use crate::connection::scratch::WorkerContext;
+use larder_base::limits::{PUBSUB_DELIVERY_MESSAGES, PUBSUB_DELIVERY_SUBSCRIBERS};
+use larder_hub::Hub;
+use larder_hub::pubsub::forward::{Records, Scope};
 
 /// Delivers the messages in a worker's queue for as long as the worker runs.
 pub async fn deliver(context: Rc<WorkerContext>) {

@@ -8,7 +8,7 @@
 //! on another node stay on the old thread until they are served. Otherwise an element that is popped for them
 //! could be lost.
 //!
-//! Bound: [`REPLACED_THREADS_MAX`](crate::base::limits::REPLACED_THREADS_MAX) old threads. While there are that
+//! Bound: [`REPLACED_THREADS_MAX`](larder_base::limits::REPLACED_THREADS_MAX) old threads. While there are that
 //! many, further workers wait for their scripts.
 
 use std::cell::{Cell, RefCell};
@@ -27,16 +27,16 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::spawn_local;
 use tracing::{info, warn};
 
-use crate::base::text::counted;
-use crate::command::core::subscriptions::Subscriptions;
-use crate::hub::clients::Client;
-use crate::hub::pubsub::forward::Scope;
-use crate::metrics::workers::WorkerStats;
-use crate::server::connection::scratch::WorkerContext;
-use crate::server::connection::transfer::{ConnectionSlot, HandoffTiming};
-use crate::server::net::listener::Handoff;
-use crate::server::threads::Threads;
-use crate::server::worker::{self, WorkerConfig, WorkerHandle};
+use crate::connection::scratch::WorkerContext;
+use crate::connection::transfer::{ConnectionSlot, HandoffTiming};
+use crate::net::listener::Handoff;
+use crate::threads::Threads;
+use crate::worker::{self, WorkerConfig, WorkerHandle};
+use larder_base::text::counted;
+use larder_command::core::subscriptions::Subscriptions;
+use larder_hub::clients::Client;
+use larder_hub::pubsub::forward::Scope;
+use larder_metrics::workers::WorkerStats;
 
 type BackgroundTask = RefCell<Option<Pin<Box<dyn Future<Output = ()>>>>>;
 

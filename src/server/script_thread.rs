@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use tracing::error;
 
-use crate::base::limits::MIGRATION_PAUSE_RETRY_MS;
-use crate::cluster::routing::SlotLocation;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::RunMode;
-use crate::command::dispatch::blocking::{self, ParkedCommand};
-use crate::command::dispatch::execute::{self, CommandOutcome};
-use crate::hub::Hub;
-use crate::hub::clients::blocked::Waiter;
-use crate::store::shard_set::ShardSet;
+use larder_base::limits::MIGRATION_PAUSE_RETRY_MS;
+use larder_cluster::routing::SlotLocation;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::session::RunMode;
+use larder_command::dispatch::blocking::{self, ParkedCommand};
+use larder_command::dispatch::execute::{self, CommandOutcome};
+use larder_hub::Hub;
+use larder_hub::clients::blocked::Waiter;
+use larder_store::shard_set::ShardSet;
 
 /// Runs the scripts from `requests` until all senders are gone.
 pub fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {

@@ -19,15 +19,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use crate::base::text::counted;
-use crate::cluster::forecast::Step;
-use crate::cluster::slot_table::MembershipState;
-use crate::hub::Hub;
-use crate::hub::clients;
-use crate::hub::cluster::AdminRequest;
-use crate::hub::persistence::{Ending, Restriction, UpgradeRequest};
-use crate::hub::shutdown_signal::ShutdownMode;
-use crate::server::threads::Threads;
+use crate::threads::Threads;
+use larder_base::text::counted;
+use larder_cluster::forecast::Step;
+use larder_cluster::slot_table::MembershipState;
+use larder_hub::Hub;
+use larder_hub::clients;
+use larder_hub::cluster::AdminRequest;
+use larder_hub::mailboxes::persistence::{Ending, Restriction, UpgradeRequest};
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 
 /// Signals within this time after the first one count as the same.
 const SAME_SIGNAL_NS: u64 = 1_000_000_000;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tracing::error;
 
-use crate::base::lock::Mutex;
-use crate::hub::Hub;
-use crate::hub::shutdown_signal::ShutdownMode;
+use larder_base::lock::Mutex;
+use larder_hub::Hub;
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 
 /// Time between two looks at threads that should end.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::hub::Hub;
-use crate::hub::stats::rates::Throughput;
-use crate::server::worker::WorkerHandle;
-use crate::store::maintenance;
+use crate::worker::WorkerHandle;
+use larder_hub::Hub;
+use larder_hub::stats::rates::Throughput;
+use larder_store::maintenance;
 
 /// Time between two ticks.
 const TICK_MS: u64 = 50;

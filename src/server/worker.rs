@@ -21,28 +21,28 @@ use tokio::task::{spawn_local, yield_now};
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::base::limits::{
+use crate::balance::Balancer;
+use crate::connection::Connection;
+use crate::connection::scratch::{ClientGuard, WorkerContext};
+use crate::connection::transfer::{ConnectionSlot, ConnectionTask};
+use crate::gateway;
+use crate::net::listener::{Handoff, HandoffOrigin};
+use crate::net::stream::ClientStream;
+use crate::pubsub_delivery;
+use crate::replacement::InheritedState;
+use crate::threads::Threads;
+use crate::timer::Rest;
+use larder_base::limits::{
     CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER_MS, WAKE_BATCH, YIELDS_PER_TICK,
 };
-use crate::base::lock::Mutex;
-use crate::command::core::context::WorkerLocal;
-use crate::command::scripting;
-use crate::hub::Hub;
-use crate::hub::clients::{flag, signal};
-use crate::hub::purge::PurgeProgress;
-use crate::hub::security::audit::AuditEvent;
-use crate::server::balance::Balancer;
-use crate::server::connection::Connection;
-use crate::server::connection::scratch::{ClientGuard, WorkerContext};
-use crate::server::connection::transfer::{ConnectionSlot, ConnectionTask};
-use crate::server::gateway;
-use crate::server::net::listener::{Handoff, HandoffOrigin};
-use crate::server::net::stream::ClientStream;
-use crate::server::pubsub_delivery;
-use crate::server::replacement::InheritedState;
-use crate::server::threads::Threads;
-use crate::server::timer::Rest;
-use crate::store::maintenance::MaintenanceLoop;
+use larder_base::lock::Mutex;
+use larder_command::core::context::WorkerLocal;
+use larder_command::scripting;
+use larder_hub::Hub;
+use larder_hub::cache::purge::PurgeProgress;
+use larder_hub::clients::{flag, signal};
+use larder_hub::security::audit::AuditEvent;
+use larder_store::maintenance::MaintenanceLoop;
 
 /// Pause before a worker tries again to advance a purge.
 const PURGE_RETRY: Duration = Duration::from_millis(1);

@@ -11,8 +11,8 @@ use super::db::{Db, Found};
 use super::entry::{self, EntryKind};
 use super::key::Key;
 use super::value::{Typed, Value, ValueRef, ValueType};
-use crate::store::memory::arena::{ArenaFull, Handle};
-use crate::store::observe::change::Edit;
+use crate::memory::arena::{ArenaFull, Handle};
+use crate::observe::change::Edit;
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than copying.
 pub const PACKED_INLINE_MAX: usize = 1024;

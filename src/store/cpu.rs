@@ -116,7 +116,7 @@ pub(super) fn matches(tags: &[u8; 2 * TAGS_PER_MATCH], tag: u16) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::{TAGS_PER_MATCH, matches};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     #[test]
     fn equal_tags_set_their_bits() {

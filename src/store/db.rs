@@ -21,18 +21,18 @@ use super::index::{Index, KeyHash, Version};
 use super::key::{Key, ShardMap};
 use super::local_slot::LocalSlot;
 use super::value::Value;
-use crate::base::rules::lookup::RuleTable;
-use crate::store::cpu;
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::S3Fifo;
-use crate::store::index::bucket::ShrinkMode;
-use crate::store::memory::arena::{Arena, Handle};
-use crate::store::memory::object::{Object, ObjectTable};
-use crate::store::memory::sparse_blocks::DefragState;
-use crate::store::memory::stats::{MemoryUsage, RemovalStats};
-use crate::store::observe::change::{Change, Edit, KeyState};
-use crate::store::observe::observers::Observers;
-use crate::store::observe::recent_misses::RecentMisses;
+use crate::cpu;
+use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo::S3Fifo;
+use crate::index::bucket::ShrinkMode;
+use crate::memory::arena::{Arena, Handle};
+use crate::memory::object::{Object, ObjectTable};
+use crate::memory::sparse_blocks::DefragState;
+use crate::memory::stats::{MemoryUsage, RemovalStats};
+use crate::observe::change::{Change, Edit, KeyState};
+use crate::observe::observers::Observers;
+use crate::observe::recent_misses::RecentMisses;
+use larder_base::rules::lookup::RuleTable;
 
 /// A key's entry, valid until the index next changes. Debug builds check this at every use.
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +99,7 @@ pub struct Db {
     pub(super) index: Index,
     pub(super) queues: S3Fifo,
     pub(super) expiry: ExpiryIndex,
-    /// Hashes by their next field expiration ([`crate::store::expiry::hash_fields`]).
+    /// Hashes by their next field expiration ([`crate::expiry::hash_fields`]).
     pub(super) field_expiry: ExpiryIndex,
     pub(super) tags: TagIndex,
     /// Number of entries with a stale mark.

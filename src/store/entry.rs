@@ -1,5 +1,5 @@
 //! The binary format of an entry: header, expiration, key and value in one cell of the
-//! [`crate::store::memory::arena`].
+//! [`crate::memory::arena`].
 //!
 //! ```text
 //! 0      kind (2 bits) · form of the expiration (2 bits) · raw encoding · has attributes · queue (2 bits)
@@ -14,10 +14,10 @@
 
 use std::ops::Range;
 
-use crate::base::text::same_bytes;
-use crate::store::attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes};
-use crate::store::memory::arena::CELL_BYTES_MAX;
-use crate::store::value::PackedEncoding;
+use crate::attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes};
+use crate::memory::arena::CELL_BYTES_MAX;
+use crate::value::PackedEncoding;
+use larder_base::text::same_bytes;
 
 /// Bytes before the expiration.
 pub const HEADER_BYTES: usize = 6;
@@ -39,11 +39,10 @@ const STALE_MARK: u16 = 1 << 15;
 /// 2026-01-01T00:00:00Z in Unix ms.
 const EXPIRY_EPOCH_MS: u64 = 1_767_225_600_000;
 
-const _: () = assert!(
-    crate::store::memory::arena::class_bytes(crate::store::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX
-);
+const _: () =
+    assert!(crate::memory::arena::class_bytes(crate::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX);
 const _: () = assert!(CELL_BYTES_MAX <= u16::MAX as usize);
-const _: () = assert!(HEADER_BYTES + size_of::<u64>() <= crate::store::memory::arena::class_bytes(0));
+const _: () = assert!(HEADER_BYTES + size_of::<u64>() <= crate::memory::arena::class_bytes(0));
 const _: () = assert!(ATTRIBUTES_BYTES_MAX < STALE_MARK as usize);
 
 /// Meaning of the bytes after the key.
@@ -442,10 +441,10 @@ pub fn set_segment_id(cell: &mut [u8], segment_id: u8) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX};
-    use crate::store::db::{Db, ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
+    use crate::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX};
+    use crate::db::{Db, ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
 
     const ORIGIN_MS: u64 = 1_799_999_000_000;
 

@@ -14,8 +14,8 @@ use super::index::KeyHash;
 use super::local_slot::LocalSlot;
 use super::memory::arena::Handle;
 use super::shard_set::ShardSet;
-use crate::base::limits::DATABASES_MAX;
-use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
+use larder_base::limits::DATABASES_MAX;
+use larder_base::slot::{SLOT_COUNT, Slot, slot_of};
 
 /// The distribution of one database's keys over slots and shards. Every map of a keyspace converts all slots and
 /// shards, also those of other databases.

@@ -127,10 +127,10 @@ mod tests {
     use std::cell::Cell;
 
     use super::{HOUSEKEEPING_NS, MaintenanceLoop, REST_MS, TICK_NS, TICKS_PER_REST};
-    use crate::store::db::{ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::db::{ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
 
     const NOW_MS: u64 = 1_800_000_000_000;
 

@@ -12,9 +12,9 @@ use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
 use super::expiry::stale;
 use super::key::Key;
 use super::value::Value;
-use crate::store::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
-use crate::store::memory::object::Object;
-use crate::store::observe::change::{Change, Edit, KeyState};
+use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
+use crate::memory::object::Object;
+use crate::observe::change::{Change, Edit, KeyState};
 
 /// A value to be stored.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use super::db::Db;
 use super::keyspace::guard::ShardGuard;
 use super::shard::Shard;
-use crate::store::memory::stats::MemoryUsage;
+use crate::memory::stats::MemoryUsage;
 
 impl ShardGuard<'_> {
     /// Empties the shard if any database was accessed mutably. Transactions, blocked clients, client-side caches
@@ -66,10 +66,10 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use crate::store::db::{ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::db::{ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const DBS: usize = 2;

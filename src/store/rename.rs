@@ -9,7 +9,7 @@ use super::key::Key;
 use super::put::NewValue;
 use super::value::Value;
 use super::value::dirty_elements::Tracker;
-use crate::store::memory::arena::ArenaFull;
+use crate::memory::arena::ArenaFull;
 
 /// A value with its [`Metadata`], detached from any key.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Db {
     }
 
     /// Uses up all arena blocks.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-util"))]
     pub fn exhaust(&mut self) {
         self.arena.exhaust();
     }

@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::db::Db;
 use super::key::ShardMap;
-use crate::base::limits::DATABASES_MAX;
-use crate::base::rng::Rng;
-use crate::base::rules::lookup::RuleSet;
-use crate::base::slot::Slot;
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::rounds::Quota;
-use crate::store::eviction::s3fifo::EvictionSlice;
-use crate::store::memory::object::Object;
-use crate::store::memory::sparse_blocks::DeletionBurst;
-use crate::store::memory::stats::{MemoryUsage, RemovalStats};
+use crate::eviction::policy::Policy;
+use crate::eviction::rounds::Quota;
+use crate::eviction::s3fifo::EvictionSlice;
+use crate::memory::object::Object;
+use crate::memory::sparse_blocks::DeletionBurst;
+use crate::memory::stats::{MemoryUsage, RemovalStats};
+use larder_base::limits::DATABASES_MAX;
+use larder_base::rng::Rng;
+use larder_base::rules::lookup::RuleSet;
+use larder_base::slot::Slot;
 
 /// Evictions in one slice, that is under one hold of a shard's lock.
 const EVICTIONS_PER_SLICE: usize = 64;
@@ -50,11 +50,11 @@ pub struct Shard {
     /// The amounts that eviction may still take from the small and from the main queues in their present rounds.
     pub(super) quotas: [Quota; 2],
     pub(super) removals: RemovalStats,
-    /// Whether databases record keyspace events ([`crate::store::observe::events`]).
+    /// Whether databases record keyspace events ([`crate::observe::events`]).
     pub(super) events_enabled: bool,
-    /// Whether databases record modified keys ([`crate::store::observe::invalidation`]).
+    /// Whether databases record modified keys ([`crate::observe::invalidation`]).
     pub(super) modified_keys_enabled: bool,
-    /// Whether a database has a [replication log](crate::store::transfer).
+    /// Whether a database has a [replication log](crate::transfer).
     pub(super) has_log: bool,
     /// Number of the first block of the next log. No number is used twice.
     pub(super) next_block: u64,

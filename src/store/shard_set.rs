@@ -3,7 +3,7 @@
 use std::ops::{BitAnd, BitOr, BitOrAssign, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::limits::SHARDS_MAX;
+use larder_base::limits::SHARDS_MAX;
 
 const WORD_BITS: usize = u64::BITS as usize;
 const WORDS: usize = SHARDS_MAX / WORD_BITS;
@@ -203,7 +203,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::{AtomicShardSet, ShardSet};
-    use crate::base::limits::SHARDS_MAX;
+    use larder_base::limits::SHARDS_MAX;
 
     fn listed(set: ShardSet) -> BTreeSet<usize> {
         assert!(set.into_iter().is_sorted());

@@ -11,9 +11,9 @@ use super::entry::{self, EntryKind};
 use super::key::Key;
 use super::put::NewValue;
 use super::value::Value;
-use crate::store::memory::arena::{ArenaFull, CELL_BYTES_MAX};
-use crate::store::memory::object::Object;
-use crate::store::observe::change::Edit;
+use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX};
+use crate::memory::object::Object;
+use crate::observe::change::Edit;
 
 /// The buffer of a string that is being edited.
 pub trait StringBuffer: DerefMut<Target = [u8]> {

@@ -14,9 +14,9 @@ use super::key::ShardMap;
 use super::keyspace::Keyspace;
 use super::keyspace::guard::ShardGuard;
 use super::local_slot::LocalSlot;
-use crate::base::rng::Rng;
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::EvictionSlice;
+use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo::EvictionSlice;
+use larder_base::rng::Rng;
 
 const DBS: u64 = 3;
 const POLICIES: [Policy; 8] = [

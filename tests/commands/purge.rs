@@ -6,7 +6,7 @@ use crate::tracking::tracking;
 use larder::base::slot::slot_of;
 use larder::cluster::slot_set::SlotSet;
 use larder::config::Config;
-use larder::hub::purge::{PURGES_MAX, PurgeProgress};
+use larder::hub::cache::purge::{PURGES_MAX, PurgeProgress};
 use larder::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
 use std::cell::Cell;
 use std::sync::Arc;

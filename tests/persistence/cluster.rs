@@ -11,7 +11,7 @@ use larder::base::rng::Rng;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::config::types::BindAddress;
-use larder::hub::shutdown_signal::ShutdownMode;
+use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder::server::Server;
 
 use crate::data::{assert_equal, larder, rounds, start_loaded};

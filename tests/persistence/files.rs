@@ -12,7 +12,7 @@ use larder::base::slot::slot_of;
 use larder::base::text::counted;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
-use larder::hub::persistence::Restriction;
+use larder::hub::mailboxes::persistence::Restriction;
 use larder::resp::args::OwnedArgs;
 
 use crate::data::{

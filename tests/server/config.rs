@@ -1,6 +1,6 @@
 //! Parameters from the file, the environment, flags and CONFIG SET, with their precedence and error messages.
 
-use larder::base::version::with_commit;
+use larder::base::version::{set_commit, with_commit};
 use larder::cli::{self, Invocation, logging};
 use larder::config::param::{self, Param, ValueKind};
 use larder::config::params::{Config, PARAMS};
@@ -249,6 +249,7 @@ fn a_wrong_password_value_is_never_shown() {
 #[test]
 fn help_lists_every_flag() {
     let printed = |flag: &str| String::from_utf8_lossy(&larder(&[flag]).stdout).into_owned();
+    set_commit(larder::COMMIT);
     for flag in ["--version", "-v", "version"] {
         assert_eq!(printed(flag), format!("larder {}\n", with_commit()));
     }

@@ -9,8 +9,8 @@ use rustix::fs::{Advice, MemfdFlags, fadvise, memfd_create};
 use rustix::time::ClockId;
 use socket2::Socket;
 
-use crate::base::file;
-use crate::base::os::{CpuSeconds, OperatingSystem, count_fds};
+use crate::file;
+use crate::os::{CpuSeconds, OperatingSystem, count_fds};
 
 /// Values above this mean "no limit": cgroup v1 expresses that as a huge page-rounded number.
 const UNLIMITED_BYTES: u64 = 1 << 60;

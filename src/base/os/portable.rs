@@ -12,8 +12,8 @@ use rustix::time::ClockId;
 use socket2::Socket;
 use sysinfo::{MemoryRefreshKind, Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
-use crate::base::lock::{Mutex, MutexGuard};
-use crate::base::os::{CpuSeconds, OperatingSystem, count_fds};
+use crate::lock::{Mutex, MutexGuard};
+use crate::os::{CpuSeconds, OperatingSystem, count_fds};
 
 /// sysinfo's view of the machine. Each new one would take a reference to a port of the kernel, and never release it.
 static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(System::new()));

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::base::limits::DATABASES_MAX;
-use crate::base::num::parse_u64;
+use crate::limits::DATABASES_MAX;
+use crate::num::parse_u64;
 
 /// Rules of the configuration, and again rules of PREFIX SET. Each has its own labels in the metrics.
 pub const RULES_MAX: usize = 1000;

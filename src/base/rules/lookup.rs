@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::base::limits::DATABASES_MAX;
-use crate::base::rules::definition::{RuleOptions, RuleScope};
-use crate::base::rules::stats::RuleStats;
+use crate::limits::DATABASES_MAX;
+use crate::rules::definition::{RuleOptions, RuleScope};
+use crate::rules::stats::RuleStats;
 
 /// A rule in effect.
 #[derive(Debug)]
@@ -141,9 +141,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::{Rule, RuleSet};
-    use crate::base::rng::Rng;
-    use crate::base::rules::definition::{RuleDefinitions, RuleOptions, RuleScope};
-    use crate::base::rules::stats::RuleStats;
+    use crate::rng::Rng;
+    use crate::rules::definition::{RuleDefinitions, RuleOptions, RuleScope};
+    use crate::rules::stats::RuleStats;
 
     fn word(rng: &mut Rng) -> Box<[u8]> {
         (0..rng.below(6)).map(|_| b'a' + rng.below(2) as u8).collect()

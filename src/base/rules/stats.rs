@@ -4,8 +4,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::lock::Mutex;
-use crate::base::rules::counts::{COST_BUCKETS, RuleCounts};
+use crate::lock::Mutex;
+use crate::rules::counts::{COST_BUCKETS, RuleCounts};
 
 /// A counter that any thread may increase.
 #[derive(Debug, Default)]

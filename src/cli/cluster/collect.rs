@@ -1,14 +1,14 @@
 //! Collects the state of a cluster from all nodes: CLUSTER INFO, NODES, DATABASES and GETSLOTMIGRATIONS, INFO and
 //! CONFIG GET.
 
-use crate::base::slot::SLOT_COUNT;
-use crate::cli::cluster::databases::{self, DatabaseReport};
-use crate::cli::health::{HealthReport, MemberHealth};
-use crate::client::connection::{Fields, ServerConnection, text_of};
-use crate::client::endpoint::ServerTarget;
-use crate::cluster::forecast::Shortfall;
-use crate::cluster::health::{Health, Verdict};
+use crate::cluster::databases::{self, DatabaseReport};
+use crate::health::{HealthReport, MemberHealth};
 use anyhow::anyhow;
+use larder_base::slot::SLOT_COUNT;
+use larder_client::connection::{Fields, ServerConnection, text_of};
+use larder_client::endpoint::ServerTarget;
+use larder_cluster::forecast::Shortfall;
+use larder_cluster::health::{Health, Verdict};
 use redis_protocol::resp2::types::OwnedFrame;
 use std::thread;
 use std::time::Duration;
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn a_cluster_is_complete_when_every_node_serves_one_table() {
-        let info = |text: &str| crate::client::connection::fields_of(text);
+        let info = |text: &str| larder_client::connection::fields_of(text);
         let good = "cluster_state:ok\r\ncluster_table_version:4\r\ncluster_unfinished_work:\r\n";
         let node_report = |text: &str| Ok(NodeReport { info: info(text), ..NodeReport::default() });
         let mut report = ClusterReport {

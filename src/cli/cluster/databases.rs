@@ -1,9 +1,9 @@
 //! The databases 1 to 15 of a cluster: their report from CLUSTER DATABASES, and `larder cluster move-database`.
 
-use crate::cli::cluster::collect::{ClusterReport, map_of};
-use crate::cli::cluster::{change, find_node};
-use crate::client::connection::{ServerConnection, text_of};
-use crate::client::endpoint::ServerTarget;
+use crate::cluster::collect::{ClusterReport, map_of};
+use crate::cluster::{change, find_node};
+use larder_client::connection::{ServerConnection, text_of};
+use larder_client::endpoint::ServerTarget;
 use redis_protocol::resp2::types::OwnedFrame;
 
 /// A database, as reported by one node.

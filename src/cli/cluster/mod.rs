@@ -12,17 +12,17 @@ pub mod demo;
 mod parameters;
 mod render;
 
-use crate::base::clock::Clock;
-use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, REPLICAS_MAX};
-use crate::base::text::{counted, counted_with_verb};
-use crate::cli::args::ServerFlags;
-use crate::cli::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
-use crate::cli::health::{HealthReport, Output};
-use crate::cli::target::{NotLarder, with_address, with_force_flag};
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
+use crate::args::ServerFlags;
+use crate::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
+use crate::health::{HealthReport, Output};
+use crate::target::{NotLarder, with_address, with_force_flag};
 use anyhow::{Context, anyhow, bail};
 use clap::{Subcommand, value_parser};
+use larder_base::clock::Clock;
+use larder_base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, REPLICAS_MAX};
+use larder_base::text::{counted, counted_with_verb};
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
 use std::thread;
 use std::time::Duration;
 
@@ -291,8 +291,8 @@ fn find_node<'a>(report: &'a ClusterReport, wanted: &str) -> anyhow::Result<&'a 
 #[cfg(test)]
 mod tests {
     use super::find_node;
-    use crate::cli::cluster::collect::{self, ClusterReport, NodeReport};
-    use crate::cli::health::MemberHealth;
+    use crate::cluster::collect::{self, ClusterReport, NodeReport};
+    use crate::health::MemberHealth;
 
     #[test]
     fn nodes_are_found_by_name_id_prefix_or_address() {

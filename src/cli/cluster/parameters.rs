@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 
-use crate::base::text::counted;
-use crate::cli::cluster::collect::{ClusterReport, at_each_node, parse_nodes};
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
-use crate::config::params::PARAMS;
+use crate::cluster::collect::{ClusterReport, at_each_node, parse_nodes};
+use larder_base::text::counted;
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
+use larder_config::params::PARAMS;
 
 /// A parameter that has several values in the cluster.
 pub struct Difference<'a> {

@@ -1,15 +1,15 @@
 //! Output of `larder cluster status`: text and JSON.
 
-use crate::base::clock::Clock;
-use crate::base::slot::SLOT_COUNT;
-use crate::base::text::{counted, counted_with_verb};
-use crate::cli::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport, node_state};
-use crate::cli::cluster::databases::{self, DatabaseReport};
-use crate::cli::cluster::parameters::{self, Difference};
-use crate::cli::health::{self, MemberHealth, short};
-use crate::cli::json::{JsonObject, quoted};
-use crate::cli::table::Table;
-use crate::cluster::forecast::Shortfall;
+use crate::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport, node_state};
+use crate::cluster::databases::{self, DatabaseReport};
+use crate::cluster::parameters::{self, Difference};
+use crate::health::{self, MemberHealth, short};
+use crate::json::{JsonObject, quoted};
+use crate::table::Table;
+use larder_base::clock::Clock;
+use larder_base::slot::SLOT_COUNT;
+use larder_base::text::{counted, counted_with_verb};
+use larder_cluster::forecast::Shortfall;
 use std::ops::Range;
 
 /// Columns of a cluster with replicas: the slots of which a node is a replica, and the lag of its own replicas.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::{Arg, ArgMatches, Args};
 
-use crate::cli::args::ServerFlags;
-use crate::client::endpoint::{DEFAULT_PORT, ServerUrl};
+use crate::args::ServerFlags;
+use larder_client::endpoint::{DEFAULT_PORT, ServerUrl};
 
 /// The modes of redis-cli that this client lacks, each with its replacement.
 const MISSING_MODES: [(&[&str], &str); 8] = [

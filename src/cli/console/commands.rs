@@ -8,9 +8,9 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
-use crate::command::core::registry::Command;
-use crate::command::core::spec::arg::Arg;
-use crate::command::families;
+use larder_command::core::registry::Command;
+use larder_command::core::spec::arg::Arg;
+use larder_command::families;
 
 const GENERAL_HELP: &str = "Type a command with its arguments, such as SET greeting \"hello world\" EX 60.\n\
     Tab completes commands and their options, and HELP SET describes one, or HELP @HASH a group. QUIT or Ctrl-D ends.\n";

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use crate::base::num::parse_i64;
-use crate::cli::console::render::{Style, contents, error_text, quoted};
-use crate::cli::console::session::SessionOptions;
-use crate::cli::output::{complain, print};
-use crate::client::connection::ServerConnection;
-use crate::resp::args::OwnedArgs;
-use crate::resp::reply_framing::split_elements;
+use crate::console::render::{Style, contents, error_text, quoted};
+use crate::console::session::SessionOptions;
+use crate::output::{complain, print};
+use larder_base::num::parse_i64;
+use larder_client::connection::ServerConnection;
+use larder_resp::args::OwnedArgs;
+use larder_resp::reply_framing::split_elements;
 
 /// Each type with the command that counts its elements, and their name.
 const TYPES: [(&str, &str, &str); 6] = [

@@ -31,17 +31,17 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use crate::base::version;
-use crate::cli::args::ServerFlags;
-use crate::cli::console::args::{ConsoleArgs, OutputFlags};
-use crate::cli::console::keys::{Measure, Scan};
-use crate::cli::console::render::{Printer, Style};
-use crate::cli::console::session::{Session, SessionOptions};
-use crate::cli::console::snapshot::Contents;
-use crate::cli::output::{complain, print, unless_closed};
-use crate::cli::redis_conf::split;
-use crate::cli::startup::Sources;
-use crate::cli::target::Defaults;
+use crate::args::ServerFlags;
+use crate::console::args::{ConsoleArgs, OutputFlags};
+use crate::console::keys::{Measure, Scan};
+use crate::console::render::{Printer, Style};
+use crate::console::session::{Session, SessionOptions};
+use crate::console::snapshot::Contents;
+use crate::output::{complain, print, unless_closed};
+use crate::redis_conf::split;
+use crate::startup::Sources;
+use crate::target::Defaults;
+use larder_base::version;
 
 /// Longest value that `-x` or `--eval` reads: the default of `proto-max-bulk-len`.
 const INPUT_BYTES_MAX: u64 = 512 << 20;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::base::clock::system_boot_ns;
-use crate::base::rng::Rng;
-use crate::cli::console::render::{contents, error_text};
-use crate::cli::console::session::SessionOptions;
-use crate::cli::output::{complain, print};
+use crate::console::render::{contents, error_text};
+use crate::console::session::SessionOptions;
+use crate::output::{complain, print};
+use larder_base::clock::system_boot_ns;
+use larder_base::rng::Rng;
 
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Chunks that are read ahead of the socket.

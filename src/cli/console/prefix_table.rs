@@ -2,10 +2,10 @@
 
 use ratatui::crossterm::terminal;
 
-use crate::base::text::{count, printable, size};
-use crate::cli::console::render::contents;
-use crate::cli::table::Table;
-use crate::resp::reply_framing::split_elements;
+use crate::console::render::contents;
+use crate::table::Table;
+use larder_base::text::{count, printable, size};
+use larder_resp::reply_framing::split_elements;
 
 /// The fields with numbers, the most important first. One that no row has gets no column.
 const NUMBERS: [&str; 10] = [

@@ -8,12 +8,12 @@ use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{CompletionType, Config, Editor};
 
-use crate::base::num::parse_i64;
-use crate::cli::console::commands::{Completion, help, is_help};
-use crate::cli::console::session::{Session, Unreachable};
-use crate::cli::console::{INPUT_BYTES_MAX, Manner};
-use crate::cli::output::{OutputClosed, complain, print, print_raw};
-use crate::cli::redis_conf::split;
+use crate::console::commands::{Completion, help, is_help};
+use crate::console::session::{Session, Unreachable};
+use crate::console::{INPUT_BYTES_MAX, Manner};
+use crate::output::{OutputClosed, complain, print, print_raw};
+use crate::redis_conf::split;
+use larder_base::num::parse_i64;
 
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 const PASSWORD_BYTES_MAX: u64 = 64 * 1024;

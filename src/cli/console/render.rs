@@ -2,8 +2,8 @@
 //!
 //! All functions take a complete reply whose nesting is bounded.
 
-use crate::cli::output::{print, print_raw};
-use crate::resp::reply_framing::split_elements;
+use crate::output::{print, print_raw};
+use larder_resp::reply_framing::split_elements;
 
 /// Commands whose reply is a text for people. It is printed as it is.
 const TEXT_COMMANDS: [&[&str]; 10] = [

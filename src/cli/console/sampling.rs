@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use crate::base::clock::system_boot_ns;
-use crate::cli::console::render::{Style, contents, error_text};
-use crate::cli::console::session::SessionOptions;
-use crate::cli::output::{complain, print, print_raw};
-use crate::client::connection::{ServerConnection, fields_of};
-use crate::config::types::human_memory;
+use crate::console::render::{Style, contents, error_text};
+use crate::console::session::SessionOptions;
+use crate::output::{complain, print, print_raw};
+use larder_base::clock::system_boot_ns;
+use larder_base::text::human_memory;
+use larder_client::connection::{ServerConnection, fields_of};
 
 const STAT_HEADING: &str = "------- data ------ --------------------- load -------------------- - child -\n\
     keys       mem      clients blocked requests            connections          \n";

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use crate::cli::console::Manner;
-use crate::cli::console::prefix_table;
-use crate::cli::console::render::{self, Printer, Style};
-use crate::cli::output::{complain, escape_controls, print};
-use crate::cli::target::address_flags;
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
-use crate::client::topology::Topology;
+use crate::console::Manner;
+use crate::console::prefix_table;
+use crate::console::render::{self, Printer, Style};
+use crate::output::{complain, escape_controls, print};
+use crate::target::address_flags;
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
+use larder_client::topology::Topology;
 
 /// A blocking command or a subscription may wait for any time. Sockets need some limit, so this is a year.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -7,17 +7,17 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::Context;
 
-use crate::base::file;
-use crate::base::rng::Rng;
-use crate::cli::console::session::SessionOptions;
-use crate::cli::output::complain;
-use crate::hub::persistence::SavePace;
-use crate::persistence::file::ReplacingFile;
-use crate::persistence::redis::follow::source::ReplicationLink;
-use crate::rdb::item::Item;
-use crate::rdb::version::RdbVersion;
-use crate::rdb::writer::SnapshotWriter;
-use crate::store::capture::records::RecordBuffer;
+use crate::console::session::SessionOptions;
+use crate::output::complain;
+use larder_base::file;
+use larder_base::rng::Rng;
+use larder_hub::mailboxes::persistence::SavePace;
+use larder_persistence::file::ReplacingFile;
+use larder_persistence::redis::follow::source::ReplicationLink;
+use larder_rdb::item::Item;
+use larder_rdb::version::RdbVersion;
+use larder_rdb::writer::SnapshotWriter;
+use larder_store::capture::records::RecordBuffer;
 
 /// The part of a snapshot that is written.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -18,11 +18,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 
-use crate::cli::health::Output;
-use crate::client::endpoint::{Endpoint, ServerTarget};
-use crate::config::Config;
-use crate::config::tls::TlsFiles;
+use crate::health::Output;
 pub use export::ExportArgs;
+use larder_client::endpoint::{Endpoint, ServerTarget};
+use larder_config::Config;
+use larder_config::tls::TlsFiles;
 
 /// Limit for each step with a server. A large value takes long.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);

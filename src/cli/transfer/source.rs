@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
-use crate::client::topology::{Topology, hello_field};
-use crate::hub::persistence::{ImportPhase, ImportProgress};
-use crate::persistence::redis::follow::source::ReplicationLink;
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
+use larder_client::topology::{Topology, hello_field};
+use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
+use larder_persistence::redis::follow::source::ReplicationLink;
 
 /// Samples of the commands that show the lag and read the keys.
 const READ_PROBES: [&[&str]; 5] =

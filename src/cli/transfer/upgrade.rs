@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::{ProgressTimer, Report};
-use crate::base::clock::Clock;
-use crate::base::text::counted;
-use crate::cli::target::{require_larder, with_address, with_force_flag};
-use crate::client::connection::{Fields, ServerConnection};
-use crate::client::endpoint::ServerTarget;
+use crate::target::{require_larder, with_address, with_force_flag};
+use larder_base::clock::Clock;
+use larder_base::text::counted;
+use larder_client::connection::{Fields, ServerConnection};
+use larder_client::endpoint::ServerTarget;
 
 const POLL: Duration = Duration::from_millis(20);
 /// Longest time without an answer of the server. It covers a snapshot on a slow disk.

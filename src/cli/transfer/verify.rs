@@ -7,18 +7,18 @@ use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use super::source::Source;
-use crate::base::clock::Clock;
-use crate::client::connection::{fields_of, text_of};
-use crate::persistence::redis::follow::copier::Copier;
-use crate::persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of};
-use crate::persistence::redis::follow::network::NetworkTarget;
-use crate::persistence::redis::follow::source::ReplicationLink;
-use crate::persistence::redis::follow::target::{ImportTarget, Request};
-use crate::rdb::item::Item;
-use crate::rdb::value_dump;
-use crate::resp::args::OwnedArgs;
-use crate::store::value::digest::{StepwiseDigest, of_value};
-use crate::store::value::{Thresholds, ValueRef, rdb};
+use larder_base::clock::Clock;
+use larder_client::connection::{fields_of, text_of};
+use larder_persistence::redis::follow::copier::Copier;
+use larder_persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of};
+use larder_persistence::redis::follow::network::NetworkTarget;
+use larder_persistence::redis::follow::source::ReplicationLink;
+use larder_persistence::redis::follow::target::{ImportTarget, Request};
+use larder_rdb::item::Item;
+use larder_rdb::value_dump;
+use larder_resp::args::OwnedArgs;
+use larder_store::value::digest::{StepwiseDigest, of_value};
+use larder_store::value::{Thresholds, ValueRef, rdb};
 
 /// Keys and fields that expire within this time count as expired, because the servers are not read at the same moment.
 const EXPIRING_MS: u64 = 2_000;

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use crate::base::text::size;
-use crate::cli::target::address_flags;
-use crate::cli::watch::fetch;
-use crate::client::endpoint::{Endpoint, ServerTarget};
-use crate::hub::overview::model::{Advice, CurvePoint};
+use crate::target::address_flags;
+use crate::watch::fetch;
+use larder_base::text::size;
+use larder_client::endpoint::{Endpoint, ServerTarget};
+use larder_hub::overview::model::{Advice, CurvePoint};
 
 /// The note below suggested rules.
 pub const RULES_NOTE: &str =

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::base::text::time_of_day;
-use crate::cli::output::{complain, print};
-use crate::cli::watch::ask;
-use crate::client::endpoint::ServerTarget;
-use crate::hub::events::Event;
+use crate::output::{complain, print};
+use crate::watch::ask;
+use larder_base::text::time_of_day;
+use larder_client::endpoint::ServerTarget;
+use larder_hub::events::Event;
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// Ids of printed events that are remembered. An overview has far fewer, but the events of a node that could not be

@@ -12,10 +12,10 @@ pub mod top;
 
 use anyhow::Context;
 
-use crate::cli::target::{require_larder, with_address};
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
-use crate::hub::overview::model::Overview;
+use crate::target::{require_larder, with_address};
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
+use larder_hub::overview::model::Overview;
 
 /// Asks a server for the overview, at any of its client ports. The error is one line for the user.
 pub fn fetch(target: &ServerTarget) -> anyhow::Result<Overview> {

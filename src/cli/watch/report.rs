@@ -1,12 +1,12 @@
 //! `larder status`: the verdict of an overview, its failed checks and its nodes, as plain text.
 
-use crate::base::text::{count, size};
-use crate::cli::health::{HealthReport, MemberHealth, Output, line};
-use crate::cli::table::Table;
-use crate::cli::watch::fetch;
-use crate::client::endpoint::ServerTarget;
-use crate::cluster::health::Health;
-use crate::hub::overview::model::{Check, Load, NodeRow, Overview};
+use crate::health::{HealthReport, MemberHealth, Output, line};
+use crate::table::Table;
+use crate::watch::fetch;
+use larder_base::text::{count, size};
+use larder_client::endpoint::ServerTarget;
+use larder_cluster::health::Health;
+use larder_hub::overview::model::{Check, Load, NodeRow, Overview};
 
 /// Runs `larder status`. The error is one line for the user.
 pub fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {

@@ -49,7 +49,7 @@ use serde::{Deserialize, Serialize};
 
 use super::id::{ClusterId, NodeId};
 use super::voters::voter_count;
-use crate::base::limits::{GOSSIP_SEED_PERIOD_MS, PEER_BACKOFF_MS};
+use larder_base::limits::{GOSSIP_SEED_PERIOD_MS, PEER_BACKOFF_MS};
 
 /// Time after which a majority goes on without the missing nodes.
 pub const MISSING_NODES_TIMEOUT_MS: u64 = 30_000;

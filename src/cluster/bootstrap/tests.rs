@@ -14,8 +14,8 @@ use super::{
     PersistedState, SenderIdentity,
 };
 use super::{DISCOVERY_MS, MISSING_NODES_TIMEOUT_MS, RETRY_MS};
-use crate::base::rng::Rng;
-use crate::cluster::id::{ClusterId, NodeId};
+use crate::id::{ClusterId, NodeId};
+use larder_base::rng::Rng;
 
 /// Host that runs one process after another.
 struct Node {

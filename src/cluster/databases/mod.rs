@@ -12,14 +12,14 @@ pub mod load;
 use std::cmp::Reverse;
 
 use super::id::NodeId;
-use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
-use crate::cluster::placement::{Candidate, NO_OWNER};
-use crate::cluster::rebalance::heir;
-use crate::cluster::slot_table::in_sync::NO_REPLICAS;
-use crate::cluster::slot_table::{
+use crate::placement::{Candidate, NO_OWNER};
+use crate::rebalance::heir;
+use crate::slot_table::in_sync::NO_REPLICAS;
+use crate::slot_table::{
     Assignment, Member, MembershipState, NewDatabase, Placement, SlotEntry, SlotRange, SlotTable,
 };
+use larder_base::limits::REPLICAS_MAX;
+use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 
 /// The owner and the replicas for an unused database. The owner is `wanted`, or else the member with the fewest
 /// databases. `None` if there is no such member that accepts slots.

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::first_placement;
-use crate::base::slot::{SLOT_COUNT, Slot};
-use crate::cluster::generation::Generation;
-use crate::cluster::health::{Observations, Verdict, assess};
-use crate::cluster::id::NodeId;
-use crate::cluster::rebalance;
-use crate::cluster::slot_table::tests::{
+use crate::generation::Generation;
+use crate::health::{Observations, Verdict, assess};
+use crate::id::NodeId;
+use crate::rebalance;
+use crate::slot_table::examples::{
     absent, commit, emptied_since, end_of_wait, fail, member, new_cluster, new_state, range, replicated,
     resumed, run_primaries, settle,
 };
-use crate::cluster::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
+use crate::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
+use larder_base::slot::{SLOT_COUNT, Slot};
 
 fn slot(database: usize) -> Slot {
     Slot::of_database(database).expect("a database")

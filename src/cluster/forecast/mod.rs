@@ -18,7 +18,7 @@ use super::id::NodeId;
 use super::slot_set::SlotSet;
 use super::slot_table::{Member, MembershipState, SlotRange, SlotTable};
 use super::voters::{self, VoterCandidate};
-use crate::base::text::counted;
+use larder_base::text::counted;
 
 pub use room::{KeyCount, NodeMemory, NodeSize, Shortfall, SlotCounts};
 

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use super::Situation;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{Member, MembershipState, SlotTable};
-use crate::config::types::human_memory;
+use crate::id::NodeId;
+use crate::slot_table::{Member, MembershipState, SlotTable};
+use larder_base::text::human_memory;
 
 /// A shortfall of at most one part in this many of the node's data is not reported. The free space in hash tables and
 /// the memory that a node reserves vary by as much.

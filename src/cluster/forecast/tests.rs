@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Awaited, KeyCount, NodeMemory, NodeSize, Situation, Step};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::tests::{
-    commit, fail, lose, member, new_cluster, new_state, replicated, settle,
-};
-use crate::cluster::slot_table::{MembershipState, SlotTable, TableChange};
+use crate::id::NodeId;
+use crate::slot_table::examples::{commit, fail, lose, member, new_cluster, new_state, replicated, settle};
+use crate::slot_table::{MembershipState, SlotTable, TableChange};
 
 static NO_SIZES: BTreeMap<NodeId, NodeSize> = BTreeMap::new();
 

@@ -1,13 +1,13 @@
 //! Databases in the slot table. Each has a range of its own behind those of the hash slots, from its first use on.
-//! [`databases`](crate::cluster::databases) chooses their places.
+//! [`databases`](crate::databases) chooses their places.
 
 use serde::{Deserialize, Serialize};
 
 use super::entries::UNOWNED;
 use super::{ChangeError, SlotEntry, SlotRange, SlotTable};
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
+use crate::id::NodeId;
+use crate::slot_set::SlotSet;
+use larder_base::slot::Slot;
 
 /// The place of a database at its first use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

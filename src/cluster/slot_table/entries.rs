@@ -2,13 +2,13 @@
 
 use super::in_sync::NO_REPLICAS;
 use super::{SlotRange, SlotTable};
-use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::SLOT_COUNT;
-use crate::cluster::placement::NO_OWNER;
+use crate::placement::NO_OWNER;
+use larder_base::limits::REPLICAS_MAX;
+use larder_base::slot::SLOT_COUNT;
 
 /// Slot with the fields of its [`SlotRange`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::cluster) struct SlotEntry {
+pub(crate) struct SlotEntry {
     pub owner: u16,
     pub target: u16,
     pub epoch: u64,
@@ -85,7 +85,7 @@ impl SlotTable {
         self.ranges.last().map_or(0, |last| usize::from(last.end) + 1).max(SLOT_COUNT)
     }
 
-    pub(in crate::cluster) fn slots(&self) -> Vec<SlotEntry> {
+    pub(crate) fn slots(&self) -> Vec<SlotEntry> {
         let mut slots = vec![UNOWNED; self.all_slots_count()];
         for range in &self.ranges {
             slots[range.numbers()].fill(SlotEntry::from(range));

@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::entries::SlotEntry;
 use super::validate::InvalidTable;
 use super::{ChangeError, Member, SlotRange, SlotTable};
-use crate::base::limits::REPLICAS_MAX;
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::placement::NO_OWNER;
-use crate::cluster::slot_set::SlotSet;
+use crate::id::{NodeId, NodeProcess};
+use crate::placement::NO_OWNER;
+use crate::slot_set::SlotSet;
+use larder_base::limits::REPLICAS_MAX;
 
 /// Places of a slot without replicas.
 pub const NO_REPLICAS: [u16; REPLICAS_MAX] = [NO_OWNER; REPLICAS_MAX];
@@ -190,7 +190,7 @@ fn check_ranges(slots: &[(u16, u16)], count: usize) -> Result<(), ChangeError> {
 pub(super) mod encoding {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use crate::base::limits::REPLICAS_MAX;
+    use larder_base::limits::REPLICAS_MAX;
 
     pub fn serialize<S: Serializer>(in_sync: &[u16; REPLICAS_MAX], serializer: S) -> Result<S::Ok, S::Error> {
         in_sync.map(|index| index.wrapping_add(1)).serialize(serializer)
@@ -210,14 +210,14 @@ mod tests {
     use proptest::proptest as property;
 
     use super::{NO_REPLICAS, ReplicaChange};
-    use crate::base::slot::SLOT_COUNT;
-    use crate::cluster::id::{NodeId, NodeProcess};
-    use crate::cluster::rebalance;
-    use crate::cluster::slot_table::tests::{
+    use crate::id::{NodeId, NodeProcess};
+    use crate::rebalance;
+    use crate::slot_table::examples::{
         absent, cluster_slots_entries, commit, emptied_since, end_of_wait, fail, lose, member, migrate,
         new_cluster, range, replicated, run_primaries, settle,
     };
-    use crate::cluster::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
+    use crate::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
+    use larder_base::slot::SLOT_COUNT;
 
     const SLOTS: std::ops::Range<u16> = 0..SLOT_COUNT as u16;
 

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use super::settings::SettingChanges;
 use super::{Member, SlotTable};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
+use crate::id::NodeId;
+use crate::slot_set::SlotSet;
 
 /// The kind of the settings. A name is that of a link, and its value the table version on which the report was based.
 const KIND: &str = "links";
@@ -150,8 +150,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::{Member, SlotTable};
-    use crate::cluster::slot_table::TableChange;
-    use crate::cluster::slot_table::tests::{commit, emptied_since, fail, member, replicated, run_primaries};
+    use crate::slot_table::TableChange;
+    use crate::slot_table::examples::{commit, emptied_since, fail, member, replicated, run_primaries};
 
     fn report(table: &mut SlotTable, from: u8, unreachable: &[u8]) {
         let listed = |number: u8| table.member(member(number).id).expect("a member");

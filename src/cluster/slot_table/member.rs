@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::format::FormatLevels;
-use crate::cluster::id::{NodeId, NodeProcess};
+use crate::id::{NodeId, NodeProcess};
+use larder_base::format::FormatLevels;
 
 /// Network from which a client sees the cluster. It decides which addresses the client is given.
 ///

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::in_sync::NO_REPLICAS;
 use super::stopped::StoppedCopies;
 use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
-use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
-use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
-use crate::cluster::placement::NO_OWNER;
+use crate::id::{ClusterId, NodeId, NodeProcess};
+use crate::placement::NO_OWNER;
+use larder_base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 
 /// Absent members that the table lists after their wait. It forgets the oldest first.
 const ABSENT_MAX: usize = 32;
@@ -286,8 +286,8 @@ fn replace(absent: &mut Member, new: &Member) {
 #[cfg(test)]
 mod tests {
     use super::{ABSENT_MAX, ChangeError, Member, MembershipState, SlotTable};
-    use crate::cluster::slot_table::TableChange;
-    use crate::cluster::slot_table::tests::{
+    use crate::slot_table::TableChange;
+    use crate::slot_table::examples::{
         absent, commit, emptied_since, end_of_wait, fail, lose, member, new_cluster, replicated, resumed,
     };
 

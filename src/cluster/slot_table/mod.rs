@@ -16,6 +16,8 @@
 
 mod databases;
 mod entries;
+#[cfg(any(test, feature = "test-util"))]
+pub mod examples;
 pub mod in_sync;
 pub mod links;
 mod member;
@@ -34,11 +36,11 @@ use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::id::{ClusterId, NodeId, NodeProcess};
-use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::SLOT_COUNT;
-use crate::cluster::placement::{Candidate, NO_OWNER};
-use crate::cluster::slot_set::SlotSet;
+use crate::placement::{Candidate, NO_OWNER};
+use crate::slot_set::SlotSet;
 use in_sync::ReplicaChange;
+use larder_base::limits::REPLICAS_MAX;
+use larder_base::slot::SLOT_COUNT;
 use settings::{AgreedSettings, SettingChanges};
 use stopped::StoppedCopies;
 
@@ -214,7 +216,7 @@ pub type ChangeResult = Result<u64, ChangeError>;
 /// Members, and the owners and replicas of slots. The module documentation has the invariants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotTable {
-    /// The [format level](crate::base::format) that the nodes write. It only rises.
+    /// The [format level](larder_base::format) that the nodes write. It only rises.
     pub level: u16,
     /// Changes at each recovery and outranks the version. See [`generation`](super::generation).
     pub generation: Generation,
@@ -443,4 +445,4 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::entries::SlotEntry;
 use super::{ChangeError, Member, SlotTable};
-use crate::cluster::id::NodeId;
-use crate::cluster::placement::NO_OWNER;
-use crate::cluster::slot_set::SlotSet;
+use crate::id::NodeId;
+use crate::placement::NO_OWNER;
+use crate::slot_set::SlotSet;
 
-/// The leader's answer to a change of the members. [`rebalance`](crate::cluster::rebalance) computes it.
+/// The leader's answer to a change of the members. [`rebalance`](crate::rebalance) computes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// New targets. Other slots keep theirs.
@@ -97,12 +97,12 @@ impl SlotTable {
     }
 
     /// Whether the owner with this index gets leases.
-    pub(in crate::cluster) fn is_served(&self, owner: u16) -> bool {
+    pub(crate) fn is_served(&self, owner: u16) -> bool {
         self.members.get(usize::from(owner)).is_some_and(Member::is_present)
     }
 
     /// Whether a member with the keys of a slot is present, or may return. The slot must not start empty then (R13).
-    pub(in crate::cluster) fn has_valid_copy(&self, slot: &SlotEntry) -> bool {
+    pub(crate) fn has_valid_copy(&self, slot: &SlotEntry) -> bool {
         let holders = slot.in_sync.into_iter().chain([slot.owner]);
         let mut holders = holders.filter_map(|index| self.members.get(usize::from(index)));
         holders.any(|holder| holder.is_present() || holder.is_awaited())
@@ -149,10 +149,10 @@ impl SlotTable {
 #[cfg(test)]
 mod tests {
     use super::{Assignment, ChangeError, Placement, SlotMigration, SlotTable};
-    use crate::base::slot::SLOT_COUNT;
-    use crate::cluster::rebalance;
-    use crate::cluster::slot_table::tests::{absent, commit, fail, member, new_cluster, replicated};
-    use crate::cluster::slot_table::{MembershipState, TableChange};
+    use crate::rebalance;
+    use crate::slot_table::examples::{absent, commit, fail, member, new_cluster, replicated};
+    use crate::slot_table::{MembershipState, TableChange};
+    use larder_base::slot::SLOT_COUNT;
 
     fn new_owner(table: &SlotTable, slot: u16, member: u16) -> TableChange {
         let owners = vec![Assignment { start: slot, end: slot, member }];

@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use super::in_sync::{NO_REPLICAS, ReplicaChange};
 use super::links::BrokenLink;
 use super::{Member, MembershipState, SlotRange, SlotTable};
-use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::{SLOT_COUNT, Slot};
-use crate::cluster::databases;
-use crate::cluster::id::NodeId;
-use crate::cluster::placement::{Candidate, NO_OWNER};
-use crate::cluster::replica_placement::{Rebalance, place_by_primary, place_replicas};
-use crate::cluster::slot_set::SlotSet;
+use crate::databases;
+use crate::id::NodeId;
+use crate::placement::{Candidate, NO_OWNER};
+use crate::replica_placement::{Rebalance, place_by_primary, place_replicas};
+use crate::slot_set::SlotSet;
+use larder_base::limits::REPLICAS_MAX;
+use larder_base::slot::{SLOT_COUNT, Slot};
 
 /// Indices into [`SlotTable::members`]. Unused places have [`NO_OWNER`].
 type Replicas = [u16; REPLICAS_MAX];

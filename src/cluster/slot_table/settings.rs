@@ -83,8 +83,8 @@ impl SlotTable {
 #[cfg(test)]
 mod tests {
     use super::{ChangeError, SETTINGS_MAX_BYTES, SettingChanges};
-    use crate::cluster::slot_table::TableChange;
-    use crate::cluster::slot_table::tests::table_of;
+    use crate::slot_table::TableChange;
+    use crate::slot_table::examples::table_of;
 
     fn set(kind: &str, text: Option<&str>, known: u64) -> TableChange {
         let entries = vec![("ann".to_owned(), text.map(|text| text.as_bytes().into()))];

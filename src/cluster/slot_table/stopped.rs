@@ -7,7 +7,7 @@
 //! A node of format level 1 knows neither these changes nor that duty of a primary. It cannot join a cluster that uses them.
 
 use super::{Member, SlotRange, SlotTable, TableChange};
-use crate::cluster::slot_set::SlotSet;
+use crate::slot_set::SlotSet;
 
 /// The format level from which a cluster keeps the copies of stopped members.
 const LEVEL: u16 = 2;
@@ -38,7 +38,7 @@ impl SlotTable {
 
     /// Whether a copy of a range is as its member, or the owner, has loaded it from a snapshot: the return of one of them
     /// was the last decision. The copy is valid, but no reply waits for it until the primary has compared it.
-    pub(in crate::cluster) fn awaits_comparison(&self, range: &SlotRange, replica: &Member) -> bool {
+    pub(crate) fn awaits_comparison(&self, range: &SlotRange, replica: &Member) -> bool {
         let has_returned = |member: &Member| member.joined_at == range.decided_at;
         let owner = self.members.get(usize::from(range.owner));
         range.decided_at != 0 && (has_returned(replica) || owner.is_some_and(has_returned))
@@ -49,13 +49,13 @@ impl SlotTable {
 mod tests {
     use std::collections::BTreeSet;
 
-    use crate::base::slot::SLOT_COUNT;
-    use crate::cluster::slot_table::in_sync::ReplicaChange;
-    use crate::cluster::slot_table::tests::{
+    use crate::slot_table::examples::{
         absent, commit, emptied_since, end_of_wait, fail, member, new_state, replicated, resumed,
         run_primaries, settle,
     };
-    use crate::cluster::slot_table::{ChangeError, MembershipState, SlotTable, TableChange};
+    use crate::slot_table::in_sync::ReplicaChange;
+    use crate::slot_table::{ChangeError, MembershipState, SlotTable, TableChange};
+    use larder_base::slot::SLOT_COUNT;
 
     fn propose(table: &mut SlotTable, change: impl FnOnce(&SlotTable) -> TableChange) {
         let change = table.keeping_stopped_copies(change(table));

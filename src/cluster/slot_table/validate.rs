@@ -1,8 +1,8 @@
 //! Checks a slot table from another node or from a file.
 
-use crate::base::limits::CLUSTER_NODES_MAX;
-use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT};
-use crate::cluster::slot_table::{NO_OWNER, SlotTable};
+use crate::slot_table::{NO_OWNER, SlotTable};
+use larder_base::limits::CLUSTER_NODES_MAX;
+use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT};
 
 /// The first invariant that a slot table violates.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,8 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{SlotTable, TableVersion};
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeId;
+use crate::id::NodeId;
+use larder_base::slot::Slot;
 
 /// The state of a member at some time after it was asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,10 +62,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{LogEnd, Statement};
-    use crate::base::slot::Slot;
-    use crate::cluster::id::NodeId;
-    use crate::cluster::slot_table::TableVersion;
-    use crate::cluster::slot_table::tests::replicated;
+    use crate::id::NodeId;
+    use crate::slot_table::TableVersion;
+    use crate::slot_table::examples::replicated;
+    use larder_base::slot::Slot;
 
     #[test]
     fn a_table_needs_a_quorum_of_the_voters_that_its_witnesses_name() {

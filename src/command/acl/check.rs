@@ -1,22 +1,22 @@
 //! Decides whether a session may run a request. A user without restrictions costs one comparison.
 
-use crate::base::glob;
-use crate::command::core::client_line::client_line;
-use crate::command::core::context::WorkerState;
-use crate::command::core::keys;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::session::{Closing, Session};
-use crate::command::core::spec::flags::NO_AUTH;
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
-use crate::command::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
-use crate::command::dispatch::redact::REDACTED;
-use crate::hub::Hub;
-use crate::hub::clients::{Client, flag};
-use crate::hub::security::audit::AuditEvent;
-use crate::hub::security::denials::{Denial, DenialReason};
-use crate::hub::security::user::{Selector, User, permission};
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
+use crate::core::client_line::client_line;
+use crate::core::context::WorkerState;
+use crate::core::keys;
+use crate::core::registry::{self, Command};
+use crate::core::session::{Closing, Session};
+use crate::core::spec::flags::NO_AUTH;
+use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
+use crate::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
+use crate::dispatch::redact::REDACTED;
+use larder_base::glob;
+use larder_hub::Hub;
+use larder_hub::clients::{Client, flag};
+use larder_hub::security::audit::AuditEvent;
+use larder_hub::security::denials::{Denial, DenialReason};
+use larder_hub::security::user::{Selector, User, permission};
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
 
 /// Longest key, channel or user name in ACL LOG.
 const OBJECT_MAX_BYTES: usize = 256;

@@ -3,18 +3,18 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use crate::base::num::parse_i64;
-use crate::base::rng::fill_secret;
-use crate::command::acl::check::{Denied, denial};
-use crate::command::core::context::Cx;
-use crate::command::core::registry;
-use crate::command::core::spec::category;
-use crate::hub::security::denials::{DenialEntry, DenialReason};
-use crate::hub::security::user::{Selector, User};
-use crate::hub::security::users::UserSources;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::acl::check::{Denied, denial};
+use crate::core::context::Cx;
+use crate::core::registry;
+use crate::core::spec::category;
+use larder_base::num::parse_i64;
+use larder_base::rng::fill_secret;
+use larder_hub::security::denials::{DenialEntry, DenialReason};
+use larder_hub::security::user::{Selector, User};
+use larder_hub::security::users::UserSources;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 const GENPASS_DEFAULT_BITS: i64 = 256;
 const GENPASS_MAX_BITS: i64 = 4096;

@@ -27,8 +27,8 @@ pub(super) fn is_lacking(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::NAMES;
-    use crate::command::core::spec::category;
-    use crate::command::families;
+    use crate::core::spec::category;
+    use crate::families;
 
     #[test]
     fn larder_has_none_of_them() {

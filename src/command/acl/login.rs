@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::command::acl::check::{DenialContext, record_denial};
-use crate::command::core::context::Cx;
-use crate::command::core::session::Session;
-use crate::hub::Hub;
-use crate::hub::clients::flag;
-use crate::hub::security::audit::AuditEvent;
-use crate::hub::security::denials::DenialReason;
-use crate::hub::security::user::{Credential, DEFAULT_USER, User};
-use crate::hub::security::users::LoginAttempt;
-use crate::resp::error::Error;
+use crate::acl::check::{DenialContext, record_denial};
+use crate::core::context::Cx;
+use crate::core::session::Session;
+use larder_hub::Hub;
+use larder_hub::clients::flag;
+use larder_hub::security::audit::AuditEvent;
+use larder_hub::security::denials::DenialReason;
+use larder_hub::security::user::{Credential, DEFAULT_USER, User};
+use larder_hub::security::users::LoginAttempt;
+use larder_resp::error::Error;
 
 /// Wrong passwords of a connection that cost no time.
 pub const FREE_ATTEMPTS: u8 = 10;

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::command::acl::{revocation, rules, sources};
-use crate::command::agreed::{self, Entries, Plan, Urgency};
-use crate::command::core::context::Cx;
-use crate::command::core::session::Closing;
-use crate::hub::events::action::{Action, Cause};
-use crate::hub::security::reloads::Reloaded;
-use crate::hub::security::user::{DEFAULT_USER, User};
-use crate::hub::security::users::{UserSources, must_disconnect};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::acl::{revocation, rules, sources};
+use crate::agreed::{self, Entries, Plan, Urgency};
+use crate::core::context::Cx;
+use crate::core::session::Closing;
+use larder_hub::events::action::{Action, Cause};
+use larder_hub::security::reloads::Reloaded;
+use larder_hub::security::user::{DEFAULT_USER, User};
+use larder_hub::security::users::{UserSources, must_disconnect};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// New states of users; `None` deletes one.
 type Changes = Vec<(String, Option<User>)>;

@@ -5,13 +5,13 @@
 
 use std::path::Path;
 
-use crate::command::acl::sources::{parse_file, read_configured};
-use crate::config::Config;
-use crate::config::error::SettingError;
-use crate::config::file;
-use crate::config::redis::passwords::has_password;
-use crate::config::sources::{Setting, Startup};
-use crate::hub::security::user::DEFAULT_USER;
+use crate::acl::sources::{parse_file, read_configured};
+use larder_config::Config;
+use larder_config::error::SettingError;
+use larder_config::file;
+use larder_config::redis::passwords::has_password;
+use larder_config::sources::{Setting, Startup};
+use larder_hub::security::user::DEFAULT_USER;
 
 /// Checks that the user `default` is not open, or that no setting asks for a password. Adds the warning for an open one.
 ///

@@ -1,10 +1,10 @@
 //! Tells whether a change of a user takes permissions away. A cluster keeps room for such changes, because the rules that
 //! remove a permission need bytes, too.
 
-use crate::base::glob;
-use crate::command::agreed::Urgency;
-use crate::command::core::registry;
-use crate::hub::security::user::{Selector, User};
+use crate::agreed::Urgency;
+use crate::core::registry;
+use larder_base::glob;
+use larder_hub::security::user::{Selector, User};
 
 /// The passwords of a user during a rotation: the old one and the new one.
 const ROTATION_PASSWORDS: usize = 2;

@@ -1,11 +1,11 @@
 //! The language of ACL SETUSER and of `aclfile`. The errors have Redis's words.
 
-use crate::command::acl::lacking::is_lacking;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::spec::category;
-use crate::config::choices::InitialChannels;
-use crate::config::secret::HIDDEN;
-use crate::hub::security::user::{Selector, User, password_hash, permission};
+use crate::acl::lacking::is_lacking;
+use crate::core::registry::{self, Command};
+use crate::core::spec::category;
+use larder_config::choices::InitialChannels;
+use larder_config::secret::HIDDEN;
+use larder_hub::security::user::{Selector, User, password_hash, permission};
 
 /// Rules of one command or line. It also bounds the passwords, the selectors and each list of a selector.
 const RULES_MAX: usize = 4096;
@@ -331,7 +331,7 @@ mod tests {
         /// Files and the slot table keep users in this form.
         #[test]
         fn the_text_form_creates_the_same_user(words in prop::collection::vec(prop::sample::select(WORDS), 0..10)) {
-            crate::command::families::table();
+            crate::families::table();
             if let Ok(user) = parse("ann", &words.join(" "), InitialChannels::None) {
                 prop_assert_eq!(parse("ann", &user.to_string(), InitialChannels::All), Ok(user));
             }

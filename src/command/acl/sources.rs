@@ -7,16 +7,16 @@ use std::sync::{Arc, Once};
 use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
 
-use crate::cluster::slot_table::{SlotTable, TableVersion};
-use crate::command::acl::check;
-use crate::command::acl::rules::{self, AclError};
-use crate::command::agreed::USERS;
-use crate::config::Config;
-use crate::config::choices::InitialChannels;
-use crate::config::file;
-use crate::hub::Hub;
-use crate::hub::security::user::{Credential, DEFAULT_USER, User};
-use crate::hub::security::users::{UserMap, UserRules, UserSources};
+use crate::acl::check;
+use crate::acl::rules::{self, AclError};
+use crate::agreed::USERS;
+use larder_cluster::slot_table::{SlotTable, TableVersion};
+use larder_config::Config;
+use larder_config::choices::InitialChannels;
+use larder_config::file;
+use larder_hub::Hub;
+use larder_hub::security::user::{Credential, DEFAULT_USER, User};
+use larder_hub::security::users::{UserMap, UserRules, UserSources};
 
 /// The ID of no client.
 pub const NO_CALLER: u64 = 0;

@@ -1,14 +1,14 @@
 //! The rows of ACL.
 
-use crate::command::acl::inspect::{cat, dryrun, genpass, getuser, list, log, users, whoami};
-use crate::command::acl::manage::{deluser, load, save, setuser};
-use crate::command::admin::introspect::help_row;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::{AuditRule, SentinelRule};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::command::dispatch::redact;
-use crate::resp::shape::Shape;
+use crate::acl::inspect::{cat, dryrun, genpass, getuser, list, log, users, whoami};
+use crate::acl::manage::{deluser, load, save, setuser};
+use crate::admin::introspect::help_row;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::rules::{AuditRule, SentinelRule};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::dispatch::redact;
+use larder_resp::shape::Shape;
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 

@@ -1,30 +1,30 @@
 //! The CLIENT family: lists, describes and controls client connections.
 //!
-//! A command never closes another connection itself. It marks and wakes the connection ([`crate::hub::clients`]),
+//! A command never closes another connection itself. It marks and wakes the connection ([`larder_hub::clients`]),
 //! whose own task closes it.
 
-use crate::base::num::parse_i64;
-use crate::command::admin::connection::{is_label, set_name};
-use crate::command::admin::introspect::help_row;
-use crate::command::admin::tracking;
-use crate::command::core::client_line::client_line;
-use crate::command::core::context::Cx;
-use crate::command::core::session::{Closing, ReplyMode};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::category::CONNECTION;
-use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::SentinelRule;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::clients::blocked::{UnblockReason, Waiter};
-use crate::hub::clients::{Client, PauseKind, flag};
-use crate::hub::events::action::{Action, Cause};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::connection::{is_label, set_name};
+use crate::admin::introspect::help_row;
+use crate::admin::tracking;
+use crate::core::client_line::client_line;
+use crate::core::context::Cx;
+use crate::core::session::{Closing, ReplyMode};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::category::CONNECTION;
+use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::{CommandGroup, Spec};
+use larder_base::num::parse_i64;
+use larder_hub::clients::blocked::{UnblockReason, Waiter};
+use larder_hub::clients::{Client, PauseKind, flag};
+use larder_hub::events::action::{Action, Cause};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 use std::sync::Arc;
 
 /// Flags of subcommands that affect only their own connection.
-pub(in crate::command) const SELF_FLAGS: Flags = NOSCRIPT | LOADING | STALE;
+pub(crate) const SELF_FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 /// Flags of subcommands that affect other connections.
 const ADMIN_FLAGS: Flags = ADMIN | SELF_FLAGS;
 
@@ -472,7 +472,7 @@ fn set_info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Parses ON or OFF in upper or lower case.
-pub(in crate::command) fn parse_on_off(arg: &[u8]) -> Result<bool, Error> {
+pub(crate) fn parse_on_off(arg: &[u8]) -> Result<bool, Error> {
     match arg.to_ascii_lowercase().as_slice() {
         b"on" => Ok(true),
         b"off" => Ok(false),

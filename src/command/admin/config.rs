@@ -1,29 +1,29 @@
-//! CONFIG: reads and changes the parameters of [`crate::config::params`] at run time.
+//! CONFIG: reads and changes the parameters of [`larder_config::params`] at run time.
 
 use tracing::{error, info};
 
-use crate::cluster::slot_table::settings::AgreedSettings;
-use crate::command::acl::sources as users;
-use crate::command::admin::introspect::help_row;
-use crate::command::agreed::{self, PARAMETERS};
-use crate::command::cache::rule_effects;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::AuditRule;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::elements::checked_pattern;
-use crate::command::dispatch::locks;
-use crate::command::dispatch::redact;
-use crate::config::param::{self, Param};
-use crate::config::store::{CommandSettings, ConfigError};
-use crate::hub::Hub;
-use crate::hub::events::action::{Action, Cause};
-use crate::hub::security::users::UserRules;
-use crate::metrics::workers::Totals;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::acl::sources as users;
+use crate::admin::introspect::help_row;
+use crate::agreed::{self, PARAMETERS};
+use crate::cache::rule_effects;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::rules::AuditRule;
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::elements::checked_pattern;
+use crate::dispatch::locks;
+use crate::dispatch::redact;
+use larder_cluster::slot_table::settings::AgreedSettings;
+use larder_config::param::{self, Param};
+use larder_config::store::{CommandSettings, ConfigError};
+use larder_hub::Hub;
+use larder_hub::events::action::{Action, Cause};
+use larder_hub::security::users::UserRules;
+use larder_metrics::workers::Totals;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// The parameters that must stay the same for a key whose slot moves, or that place its replicas. In a cluster, CONFIG SET
 /// changes them at all nodes.

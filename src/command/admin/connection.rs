@@ -5,27 +5,27 @@
 //!
 //! `command::acl` checks the passwords.
 
-use crate::base::limits::LABEL_MAX_BYTES;
-use crate::base::num::parse_i64;
-use crate::command::acl::login::{self, authenticate};
-use crate::command::admin::tracking;
-use crate::command::cluster::gateway::hold_for_this_node;
-use crate::command::core::context::Cx;
-use crate::command::core::session::{Closing, ReplyMode};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::{GatewayRule, MultiRule, SentinelRule};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::keyspace;
-use crate::command::dispatch::redact;
-use crate::command::pubsub;
-use crate::command::transaction;
-use crate::hub::clients::{Client, flag};
-use crate::hub::persistence::Restriction;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Proto;
-use crate::resp::shape::Shape;
+use crate::acl::login::{self, authenticate};
+use crate::admin::tracking;
+use crate::cluster::gateway::hold_for_this_node;
+use crate::core::context::Cx;
+use crate::core::session::{Closing, ReplyMode};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
+use crate::core::spec::rules::{GatewayRule, MultiRule, SentinelRule};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::keyspace;
+use crate::dispatch::redact;
+use crate::pubsub;
+use crate::transaction;
+use larder_base::limits::LABEL_MAX_BYTES;
+use larder_base::num::parse_i64;
+use larder_hub::clients::{Client, flag};
+use larder_hub::mailboxes::persistence::Restriction;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Proto;
+use larder_resp::shape::Shape;
 use std::sync::Arc;
 
 /// Flags of commands that are allowed in every state of a connection.
@@ -134,7 +134,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(1)
         .flags(LOADING | STALE | FAST)
         .group(CommandGroup::Cluster)
-        .categories_exactly(crate::command::core::spec::category::CONNECTION)
+        .categories_exactly(crate::core::spec::category::CONNECTION)
         .since("3.0.0")
         .complexity("O(1).")
         .summary("Enables reads from replicas, whose values may be outdated.")
@@ -144,7 +144,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(1)
         .flags(LOADING | STALE | FAST)
         .group(CommandGroup::Cluster)
-        .categories_exactly(crate::command::core::spec::category::CONNECTION)
+        .categories_exactly(crate::core::spec::category::CONNECTION)
         .since("3.0.0")
         .complexity("O(1).")
         .summary("Disables reads from replicas.")
@@ -154,7 +154,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(1)
         .flags(FAST)
         .group(CommandGroup::Cluster)
-        .categories_exactly(crate::command::core::spec::category::CONNECTION)
+        .categories_exactly(crate::core::spec::category::CONNECTION)
         .since("3.0.0")
         .complexity("O(1).")
         .summary(

@@ -3,21 +3,21 @@
 //! All shards of the databases are locked, and each detaches its part of the database in O(1). The memory is freed after the locks
 //! are released: by the command (SYNC) or by the background thread (ASYNC).
 
-use crate::base::limits::FLUSHED_IN_PLACE_MAX;
-use crate::base::num::parse_i64;
-use crate::base::slot::Slot;
-use crate::command::core::context::Cx;
-use crate::command::core::cover::Cover;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, WRITE};
-use crate::command::core::spec::rules::{CoverMerge, GatewayRule};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
-use crate::command::dispatch::locks;
-use crate::hub::events::Removal;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::Db;
+use crate::core::context::Cx;
+use crate::core::cover::Cover;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, WRITE};
+use crate::core::spec::rules::{CoverMerge, GatewayRule};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
+use crate::dispatch::locks;
+use larder_base::limits::FLUSHED_IN_PLACE_MAX;
+use larder_base::num::parse_i64;
+use larder_base::slot::Slot;
+use larder_hub::events::Removal;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::Db;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

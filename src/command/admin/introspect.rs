@@ -4,22 +4,22 @@
 //! therefore exact: ten elements per command, names and map keys as bulk strings, flags and categories as simple
 //! strings.
 
-use crate::base::glob;
-use crate::command::core::context::Cx;
-use crate::command::core::keys;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::category::{self, Categories};
-use crate::command::core::spec::flags::{FLAG_NAMES, LOADING, NO_MANDATORY_KEYS, STALE};
-use crate::command::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAMES, KeyFlags, KeySpec};
-use crate::command::core::spec::rules::{GatewayRule, SentinelRule};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::elements::checked_pattern;
-use crate::hub::clients::flag;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::keys;
+use crate::core::registry::{self, Command};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::category::{self, Categories};
+use crate::core::spec::flags::{FLAG_NAMES, LOADING, NO_MANDATORY_KEYS, STALE};
+use crate::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAMES, KeyFlags, KeySpec};
+use crate::core::spec::rules::{GatewayRule, SentinelRule};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::elements::checked_pattern;
+use larder_base::glob;
+use larder_hub::clients::flag;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("command", info_all)
@@ -548,12 +548,12 @@ fn write_arg(reply: &mut Reply, arg: &Arg) {
 #[cfg(test)]
 mod tests {
     use super::{DESCRIPTION, ListFilter, request_keys, write_docs_map, write_info};
-    use crate::command::core::spec::category;
-    use crate::command::families;
-    use crate::resp::args::OwnedArgs;
-    use crate::resp::reply::{Proto, Reply};
-    use crate::resp::reply_framing::{ReplyFramer, split_elements};
-    use crate::resp::shape::Shape;
+    use crate::core::spec::category;
+    use crate::families;
+    use larder_resp::args::OwnedArgs;
+    use larder_resp::reply::{Proto, Reply};
+    use larder_resp::reply_framing::{ReplyFramer, split_elements};
+    use larder_resp::shape::Shape;
     use std::io::IoSlice;
 
     /// Returns the single reply that `write` writes.

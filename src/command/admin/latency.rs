@@ -5,18 +5,18 @@
 
 use std::fmt::Write;
 
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, FAST, Flags, LOADING, NOSCRIPT, STALE};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::hub::stats::latency::{LatencyEvent, LatencySample};
-use crate::metrics::histogram::Distribution;
-use crate::metrics::workers::Totals;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::registry::{self, Command};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, FAST, Flags, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use larder_hub::stats::latency::{LatencyEvent, LatencySample};
+use larder_metrics::histogram::Distribution;
+use larder_metrics::workers::Totals;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("latency", SUBCOMMANDS)

@@ -6,20 +6,20 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use crate::base::os::{OS, OperatingSystem};
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::key_spec::{KeySpec, RO};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::hub::clients::Client;
-use crate::metrics::allocator::{self, AllocatorBytes};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::key_spec::{KeySpec, RO};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use larder_base::os::{OS, OperatingSystem};
+use larder_hub::clients::Client;
+use larder_metrics::allocator::{self, AllocatorBytes};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("memory", SUBCOMMANDS)

@@ -6,16 +6,16 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use crate::command::core::context::Cx;
-use crate::command::core::session::Session;
-use crate::command::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::dispatch::redact::{REDACTED, is_secret};
-use crate::hub::Hub;
-use crate::hub::clients::OutputBufferLimit;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::session::Session;
+use crate::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::dispatch::redact::{REDACTED, is_secret};
+use larder_hub::Hub;
+use larder_hub::clients::OutputBufferLimit;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("monitor", monitor)

@@ -1,15 +1,15 @@
-//! OVERVIEW: the state of this server or of its whole cluster, in JSON. [`crate::hub::overview`] makes it.
+//! OVERVIEW: the state of this server or of its whole cluster, in JSON. [`larder_hub::overview`] makes it.
 
-use crate::command::acl::check::denial;
-use crate::command::core::context::Cx;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::GatewayRule;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::security::user::User;
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::acl::check::denial;
+use crate::core::context::Cx;
+use crate::core::registry::{self, Command};
+use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::rules::GatewayRule;
+use crate::core::spec::{CommandGroup, Spec};
+use larder_hub::security::user::User;
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 const NAME: &str = "overview";
 

@@ -2,20 +2,20 @@
 //!
 //! There is no append-only file, and there are no modules. The replies say so in the format that clients expect.
 
-use crate::base::num::parse_i64;
-use crate::base::version::LARDER_VERSION;
-use crate::command::admin::introspect::help_row;
-use crate::command::cluster::fewest_replicas;
-use crate::command::core::context::Cx;
-use crate::command::core::session::Origin;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
-use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::command::dispatch::acks;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::cluster::fewest_replicas;
+use crate::core::context::Cx;
+use crate::core::session::Origin;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
+use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::{CommandGroup, Spec, category};
+use crate::dispatch::acks;
+use larder_base::num::parse_i64;
+use larder_base::version::LARDER_VERSION;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -1,16 +1,16 @@
 //! SHUTDOWN: requests the shutdown of the server, or aborts it.
 
-use crate::command::admin::persistence::save::NO_DIR;
-use crate::command::core::context::Cx;
-use crate::command::core::session::Closing;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::persistence::Ending;
-use crate::hub::shutdown_signal::ShutdownMode;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::persistence::save::NO_DIR;
+use crate::core::context::Cx;
+use crate::core::session::Closing;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::{CommandGroup, Spec};
+use larder_hub::mailboxes::persistence::Ending;
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("shutdown", shutdown)
@@ -87,8 +87,8 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::{ShutdownOptions, parse};
-    use crate::resp::args::OwnedArgs;
-    use crate::resp::error::Error;
+    use larder_resp::args::OwnedArgs;
+    use larder_resp::error::Error;
 
     #[test]
     fn options_that_contradict_each_other_are_refused() {

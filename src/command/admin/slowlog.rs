@@ -1,19 +1,19 @@
 //! SLOWLOG: records and lists slow commands.
 
-use crate::base::num::parse_i64;
-use crate::base::text::printable;
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::keys;
-use crate::command::core::registry::Command;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, LOADING, SKIP_SLOWLOG, STALE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::dispatch::redact::{REDACTED, is_secret};
-use crate::hub::stats::slowlog::{ARG_BYTES_MAX, ARGS_MAX, SlowlogEntry};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::keys;
+use crate::core::registry::Command;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, LOADING, SKIP_SLOWLOG, STALE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::dispatch::redact::{REDACTED, is_secret};
+use larder_base::num::parse_i64;
+use larder_base::text::printable;
+use larder_hub::stats::slowlog::{ARG_BYTES_MAX, ARGS_MAX, SlowlogEntry};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Entries that SLOWLOG GET returns without a count.
 const COUNT_DEFAULT: usize = 10;

@@ -3,21 +3,21 @@
 //! `dispatch::invalidation` records the keys that clients read, and sends the invalidation messages. For clients of the
 //! gateway, `cluster::gateway::caching` records those on other nodes.
 
-use crate::base::num::parse_i64;
-use crate::command::admin::client::{SELF_FLAGS, parse_on_off};
-use crate::command::core::client_line::redirect_of;
-use crate::command::core::context::Cx;
-use crate::command::core::session::{CachingMode, CachingState, Session};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::rules::SentinelRule;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::dispatch::invalidation::{collect_invalidations, send_invalidations};
-use crate::hub::Hub;
-use crate::hub::clients::flag;
-use crate::hub::tracking::TrackingOptions;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::client::{SELF_FLAGS, parse_on_off};
+use crate::core::client_line::redirect_of;
+use crate::core::context::Cx;
+use crate::core::session::{CachingMode, CachingState, Session};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::{CommandGroup, Spec};
+use crate::dispatch::invalidation::{collect_invalidations, send_invalidations};
+use larder_base::num::parse_i64;
+use larder_hub::Hub;
+use larder_hub::clients::flag;
+use larder_hub::tracking::TrackingOptions;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 use std::sync::atomic::Ordering;
 
 /// The row of CLIENT TRACKING.

@@ -1,15 +1,15 @@
 //! Redis commands that Larder does not support: BGREWRITEAOF and MIGRATE. They return an error, which is better than
 //! a false success.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, NO_ASYNC_LOADING, NOSCRIPT, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, INCOMPLETE, KeyFlags, KeySpec, RW};
-use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::command::dispatch::redact;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, NO_ASYNC_LOADING, NOSCRIPT, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, INCOMPLETE, KeyFlags, KeySpec, RW};
+use crate::core::spec::{CommandGroup, Spec, category};
+use crate::dispatch::redact;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

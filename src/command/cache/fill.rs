@@ -3,13 +3,13 @@
 //! GUARD only learns from a write. With a token or under REFRESH, a fill also stores the cost of its load with the value.
 //! That marks the value for an early refresh, so a write that may be a lock stores none.
 
-use crate::base::rules::lookup::Rule;
-use crate::command::core::context::Cx;
-use crate::hub::key_shapes::{KeyAt, WAIT_MAX_MS};
-use crate::resp::args::Args;
-use crate::store::db::Db;
-use crate::store::key::Key;
-use crate::store::observe::fill_leases::{Evidence, FillLease, Grant, LeaseTerms, Period};
+use crate::core::context::Cx;
+use larder_base::rules::lookup::Rule;
+use larder_hub::cache::key_shapes::{KeyAt, WAIT_MAX_MS};
+use larder_resp::args::Args;
+use larder_store::db::Db;
+use larder_store::key::Key;
+use larder_store::observe::fill_leases::{Evidence, FillLease, Grant, LeaseTerms, Period};
 
 /// Shortest lease without a token.
 const LEASE_MIN_MS: u64 = 1_000;

@@ -4,24 +4,24 @@
 //! Invariant: GUARD only delays a read, for a bounded time. The reply is that of a request which arrives at the end of
 //! the wait. Only the option REFRESH changes replies; see [`refresh`](super::refresh).
 //!
-//! A miss opens a lease, and later readers wait for its fill, for as long as the [shape](crate::hub::key_shapes) of the
+//! A miss opens a lease, and later readers wait for its fill, for as long as the [shape](larder_hub::cache::key_shapes) of the
 //! key allows. Scripts, transactions and replicas never wait. A read counts as a hit or a miss when it arrives, and not
 //! again when it is repeated.
 
-use crate::base::rules::counts::cost_percentile_ms;
-use crate::base::rules::lookup::Rule;
-use crate::command::cache::fill::{lease_ms, open_lease};
-use crate::command::cache::refresh::refreshes_early;
-use crate::command::core::context::Cx;
-use crate::command::core::pending_wait::FillWait;
-use crate::command::data::string::{require_string, write_value};
-use crate::command::dispatch::wait::{self, FillOutcome};
-use crate::hub::key_shapes::{EndedWait, WAIT_MAX_MS};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::db::Found;
-use crate::store::key::Key;
-use crate::store::observe::fill_leases::{Evidence, Grant, Period};
+use crate::cache::fill::{lease_ms, open_lease};
+use crate::cache::refresh::refreshes_early;
+use crate::core::context::Cx;
+use crate::core::pending_wait::FillWait;
+use crate::data::string::{require_string, write_value};
+use crate::dispatch::wait::{self, FillOutcome};
+use larder_base::rules::counts::cost_percentile_ms;
+use larder_base::rules::lookup::Rule;
+use larder_hub::cache::key_shapes::{EndedWait, WAIT_MAX_MS};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::db::Found;
+use larder_store::key::Key;
+use larder_store::observe::fill_leases::{Evidence, Grant, Period};
 
 /// Share of a rule's loads, in percent, by which the length of its leases is chosen. A key that is written long after a
 /// miss, such as a session, must not lengthen all leases.

@@ -1,17 +1,17 @@
-//! HOTKEYS: the keys with the most requests, from the samples of [`crate::hub::stats::usage`].
+//! HOTKEYS: the keys with the most requests, from the samples of [`larder_hub::stats::usage`].
 //!
 //! The reply has the form of Valkey 9.2. Redis 8 has another one, and samples only after HOTKEYS START.
 
-use crate::command::acl::check::key_reader;
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::flags::{ADMIN, NOSCRIPT};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::stats::usage::HOT_KEYS_MAX;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::acl::check::key_reader;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::spec::flags::{ADMIN, NOSCRIPT};
+use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::{CommandGroup, Spec};
+use larder_hub::stats::usage::HOT_KEYS_MAX;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("hotkeys", SUBCOMMANDS)

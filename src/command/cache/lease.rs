@@ -3,26 +3,26 @@
 //! The token of a lease is a random number. So a token of another node, of an earlier process or of an earlier lease is
 //! unknown without any agreement. [`fill`](super::fill) checks it for SET.
 
-use crate::base::num::parse_u64;
-use crate::command::cache::fill::{TOKEN_DIGITS, lease_of_token, open_lease};
-use crate::command::cache::refresh::is_refresh_time;
-use crate::command::core::context::Cx;
-use crate::command::core::pending_wait::FillWait;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{BLOCKING, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RW, UPDATE};
-use crate::command::core::spec::rules::{AckRule, TimeoutArg};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::string::{get_string, write_value};
-use crate::command::dispatch::wait::{self, FillOutcome};
-use crate::hub::clients::blocked::WaitKind;
-use crate::hub::key_shapes::WAIT_MAX_MS;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::key::Key;
-use crate::store::observe::fill_leases::{FillLease, Grant};
-use crate::store::observe::fill_registry::LEASED_KEY_BYTES_MAX;
+use crate::cache::fill::{TOKEN_DIGITS, lease_of_token, open_lease};
+use crate::cache::refresh::is_refresh_time;
+use crate::core::context::Cx;
+use crate::core::pending_wait::FillWait;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeySpec, RW, UPDATE};
+use crate::core::spec::rules::{AckRule, TimeoutArg};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::string::{get_string, write_value};
+use crate::dispatch::wait::{self, FillOutcome};
+use larder_base::num::parse_u64;
+use larder_hub::cache::key_shapes::WAIT_MAX_MS;
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::key::Key;
+use larder_store::observe::fill_leases::{FillLease, Grant};
+use larder_store::observe::fill_registry::LEASED_KEY_BYTES_MAX;
 
 /// Length of a lease without the option LEASE.
 const LEASE_MS: u64 = 5_000;

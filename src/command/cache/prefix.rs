@@ -1,18 +1,18 @@
 //! PREFIX: sets, removes and lists the rules for the keys with a prefix.
 
-use crate::base::rules::definition::{self, RuleOptions, RuleScope};
-use crate::base::rules::lookup::Rule;
-use crate::command::admin::introspect::help_row;
-use crate::command::cache::{prefix_stats, rule_sources};
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::events::action::{Action, Cause};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::cache::{prefix_stats, rule_sources};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::{CommandGroup, Spec};
+use larder_base::rules::definition::{self, RuleOptions, RuleScope};
+use larder_base::rules::lookup::Rule;
+use larder_hub::events::action::{Action, Cause};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)

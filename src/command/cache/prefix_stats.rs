@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::rules::counts::{RuleCounts, cost_percentile_ms};
-use crate::base::rules::definition::RuleScope;
-use crate::base::rules::lookup::RuleSet;
-use crate::command::acl::check::key_reader;
-use crate::command::core::context::Cx;
-use crate::hub::key_shapes::PrefixWaits;
-use crate::hub::stats::top::Name;
-use crate::hub::stats::usage::prefix_of;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::acl::check::key_reader;
+use crate::core::context::Cx;
+use larder_base::rules::counts::{RuleCounts, cost_percentile_ms};
+use larder_base::rules::definition::RuleScope;
+use larder_base::rules::lookup::RuleSet;
+use larder_hub::cache::key_shapes::PrefixWaits;
+use larder_hub::stats::top::Name;
+use larder_hub::stats::usage::prefix_of;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 /// Rows for the most used prefixes without a rule, and for those with the longest waits in vain.
 const SAMPLED_ROWS_MAX: usize = 32;

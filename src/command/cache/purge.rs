@@ -1,30 +1,30 @@
 //! PURGE: removes keys by prefix, pattern or cache tag, and replies when they are gone.
 //!
 //! The handler runs the first slice itself, which is enough for a small purge. Otherwise all workers continue
-//! ([`crate::hub::purge`]), and the connection repeats the request until they are done.
+//! ([`larder_hub::cache::purge`]), and the connection repeats the request until they are done.
 //!
 //! In a cluster, a client's request does not reach the handler. The node sends it to the owners of all slots, as its
-//! gateway would, and each of them [covers](crate::command::core::cover) its share.
+//! gateway would, and each of them [covers](crate::core::cover) its share.
 
 use std::sync::Arc;
 
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::cover::Cover;
-use crate::command::core::session::RunningPurge;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
-use crate::command::core::spec::rules::{AuditRule, GatewayRule};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
-use crate::command::data::elements::checked_pattern;
-use crate::command::data::string::set_options::check_tags;
-use crate::command::dispatch::{acks, route};
-use crate::hub::events::Removal;
-use crate::hub::purge::{PURGES_MAX, Purge, PurgeProgress};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::index::purge::PurgeTarget;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::cover::Cover;
+use crate::core::session::RunningPurge;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
+use crate::core::spec::rules::{AuditRule, GatewayRule};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
+use crate::data::elements::checked_pattern;
+use crate::data::string::set_options::check_tags;
+use crate::dispatch::{acks, route};
+use larder_hub::cache::purge::{PURGES_MAX, Purge, PurgeProgress};
+use larder_hub::events::Removal;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::index::purge::PurgeTarget;
 
 /// Tags in one request.
 const TAGS_PER_PURGE_MAX: usize = 1000;

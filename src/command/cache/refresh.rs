@@ -3,11 +3,11 @@
 //! GETLEASE gives that client a token. A plain read can only get null, which ends the key early for that client. So it
 //! happens only under the option REFRESH, with which the operator has declared the keys to be copies.
 
-use crate::command::cache::fill::{WINDOW_COSTS, lease_ms, open_lease};
-use crate::command::core::context::Cx;
-use crate::store::db::{Db, Found};
-use crate::store::key::Key;
-use crate::store::observe::fill_leases::Grant;
+use crate::cache::fill::{WINDOW_COSTS, lease_ms, open_lease};
+use crate::core::context::Cx;
+use larder_store::db::{Db, Found};
+use larder_store::key::Key;
+use larder_store::observe::fill_leases::Grant;
 
 /// Returns whether an entry was filled, and its TTL ends so soon that a client should reload it.
 #[inline(always)]

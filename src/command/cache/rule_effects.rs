@@ -5,23 +5,23 @@
 //!
 //! The writes of an import stay as their source has made them.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::keys;
-use crate::command::core::registry::Command;
-use crate::command::core::session::{Session, Transaction};
-use crate::command::core::spec::flags::DENYOOM;
-use crate::command::core::spec::key_spec::{OW, RW};
-use crate::command::core::spec::rules::GatewayRule;
-use crate::config::choices::EvictionPolicy;
-use crate::hub::Hub;
-use crate::hub::clients::flag;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::db::{Db, ExpiryUpdate, Found};
-use crate::store::eviction::pinned::PINNED_PERCENT_MAX;
-use crate::store::value::ValueType;
+use crate::core::context::Cx;
+use crate::core::keys;
+use crate::core::registry::Command;
+use crate::core::session::{Session, Transaction};
+use crate::core::spec::flags::DENYOOM;
+use crate::core::spec::key_spec::{OW, RW};
+use crate::core::spec::rules::GatewayRule;
+use larder_base::num::parse_i64;
+use larder_config::choices::EvictionPolicy;
+use larder_hub::Hub;
+use larder_hub::clients::flag;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::db::{Db, ExpiryUpdate, Found};
+use larder_store::eviction::pinned::PINNED_PERCENT_MAX;
+use larder_store::value::ValueType;
 
 /// Calls the handler of a write, and then applies `TTL` and `MAXTTL` to the strings that it has changed.
 ///

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use anyhow::Context;
 use tracing::error;
 
-use crate::base::file::{self, FILE_MODE};
-use crate::base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
-use crate::cluster::slot_table::{SlotTable, TableVersion};
-use crate::command::agreed::{self, RULES};
-use crate::command::core::context::Cx;
-use crate::config::Config;
-use crate::hub::Hub;
-use crate::hub::rules::CommandRules;
-use crate::resp::error::Error;
+use crate::agreed::{self, RULES};
+use crate::core::context::Cx;
+use larder_base::file::{self, FILE_MODE};
+use larder_base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
+use larder_cluster::slot_table::{SlotTable, TableVersion};
+use larder_config::Config;
+use larder_hub::Hub;
+use larder_hub::cache::rules::CommandRules;
+use larder_resp::error::Error;
 
 /// The file has one rule on each line.
 const RULES_FILE: &str = "prefix.rules";

@@ -1,15 +1,15 @@
-//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](crate::store::curve) of hit ratios.
+//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](larder_store::curve) of hit ratios.
 
 use std::cell::Cell;
 
-use crate::command::core::context::Cx;
-use crate::command::core::keys;
-use crate::command::core::spec::key_spec::{DELETE, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::stats::usage::{KeyUse, ReadSample};
-use crate::resp::args::Args;
-use crate::store::curve::SampledKey;
-use crate::store::key::Key;
+use crate::core::context::Cx;
+use crate::core::keys;
+use crate::core::spec::key_spec::{DELETE, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use larder_hub::stats::usage::{KeyUse, ReadSample};
+use larder_resp::args::Args;
+use larder_store::curve::SampledKey;
+use larder_store::key::Key;
 
 /// Of a request with more arguments, only some keys are sampled, with a greater weight.
 const SAMPLED_ARGS_MAX: usize = 32;

@@ -5,16 +5,16 @@
 use super::specs::UNSUPPORTED;
 use super::state::unknown_node;
 use super::{is_leased, my_id, require_cluster};
-use crate::base::limits::REPLICAS_MAX;
-use crate::base::num::parse_i64;
-use crate::cluster::forecast::Step;
-use crate::cluster::id::NodeId;
-use crate::command::admin::introspect;
-use crate::command::core::context::Cx;
-use crate::command::core::session::Proposal;
-use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::admin::introspect;
+use crate::core::context::Cx;
+use crate::core::session::Proposal;
+use larder_base::limits::REPLICAS_MAX;
+use larder_base::num::parse_i64;
+use larder_cluster::forecast::Step;
+use larder_cluster::id::NodeId;
+use larder_hub::cluster::{AdminError, AdminOutcome, AdminRequest};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 pub(super) fn drain(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     submit(cx, |cx| {
@@ -140,9 +140,9 @@ pub(super) fn unsupported(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::cluster::specs::{SUBCOMMANDS, UNSUPPORTED};
-    use crate::command::core::spec::Spec;
-    use crate::resp::shape::Shape;
+    use crate::cluster::specs::{SUBCOMMANDS, UNSUPPORTED};
+    use crate::core::spec::Spec;
+    use larder_resp::shape::Shape;
 
     #[test]
     fn every_unsupported_subcommand_gives_a_reason() {

@@ -4,14 +4,14 @@ use super::admin::submit;
 use super::keys::count_entries;
 use super::require_cluster;
 use super::state::{unknown_node, write_integer_field, write_text_field};
-use crate::base::num::parse_i64;
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::ChangeError;
-use crate::command::core::context::Cx;
-use crate::hub::cluster::AdminRequest;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::core::context::Cx;
+use larder_base::num::parse_i64;
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::ChangeError;
+use larder_hub::cluster::AdminRequest;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// Replies with a map for each database that has been used. `node` and `target` are IDs, which differ during a move, and
 /// are empty while there is none. Only the owner adds `keys` and `bytes`.

@@ -7,14 +7,14 @@ use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
 use super::{require_cluster, require_lease};
-use crate::base::num::parse_i64;
-use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::index::ScanPosition;
-use crate::store::index::scan::ScanCursor;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use larder_base::num::parse_i64;
+use larder_base::slot::{SLOT_COUNT, Slot, slot_of};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::index::ScanPosition;
+use larder_store::index::scan::ScanCursor;
 
 /// Entries visited per lock of a shard.
 const ENTRIES_PER_LOCK_MAX: usize = 1024;

@@ -18,12 +18,12 @@ mod topology;
 pub use state::{owned_slot_count, reachable_member_count};
 pub use topology::{fewest_replicas, own_replicas};
 
-use crate::cluster::id::NodeId;
-use crate::cluster::routing::RoutingView;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::Hub;
-use crate::resp::error::Error;
+use crate::core::context::Cx;
+use crate::core::spec::{CommandGroup, Spec};
+use larder_cluster::id::NodeId;
+use larder_cluster::routing::RoutingView;
+use larder_hub::Hub;
+use larder_resp::error::Error;
 
 pub const COMMANDS: &[Spec] = &[Spec::container("cluster", specs::SUBCOMMANDS)
     .group(CommandGroup::Cluster)

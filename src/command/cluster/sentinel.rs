@@ -3,23 +3,23 @@
 //!
 //! The command exists on the Sentinel port only. `acl::check` keeps other commands off that port.
 
-use crate::base::glob;
-use crate::base::num::parse_i64;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::Member;
-use crate::command::admin::introspect::help_row;
-use crate::command::cluster::{is_leased, my_id};
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ALLOW_BUSY, LOADING, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::SentinelRule;
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::command::data::elements::checked_pattern;
-use crate::hub::clients::flag;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::cluster::{is_leased, my_id};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ALLOW_BUSY, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::data::elements::checked_pattern;
+use larder_base::glob;
+use larder_base::num::parse_i64;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::Member;
+use larder_hub::clients::flag;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("sentinel", SUBCOMMANDS)

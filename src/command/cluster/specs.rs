@@ -2,11 +2,11 @@
 //! MOVE-DATABASE and GETSLOTMIGRATIONS do not exist in Redis 7.
 
 use super::{databases, keys, state, topology};
-use crate::command::cluster::admin;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, Flags, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::resp::shape::Shape;
+use crate::cluster::admin;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, Flags, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use larder_resp::shape::Shape;
 
 pub const SUBCOMMANDS: &[Spec] = &[
     Spec::new("slots", topology::slots)

@@ -6,17 +6,17 @@ use std::sync::atomic::Ordering;
 
 use super::topology::{digest, epoch_of, is_fully_assigned, replica_lines, unreachable_members};
 use super::{is_leased, my_id as id_of, require_cluster};
-use crate::base::slot::SLOT_COUNT;
-use crate::cluster::forecast::{SlotCounts, Step};
-use crate::cluster::id::NodeId;
-use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::command::core::context::Cx;
-use crate::hub::cluster::NodeStatus;
-use crate::metrics::counters::CounterSample;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::core::context::Cx;
+use larder_base::slot::SLOT_COUNT;
+use larder_cluster::forecast::{SlotCounts, Step};
+use larder_cluster::id::NodeId;
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::{Member, SlotTable};
+use larder_hub::cluster::NodeStatus;
+use larder_metrics::counters::CounterSample;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// `field:value` lines. Clients split them at the first colon.
 #[derive(Default)]

@@ -19,15 +19,15 @@ use std::io::IoSlice;
 use bytes::Bytes;
 
 use super::{is_leased, my_id, require_lease};
-use crate::cluster::id::NodeId;
-use crate::cluster::placement::NO_OWNER;
-use crate::cluster::routing::{CACHED_REPLY_KINDS, RoutingView};
-use crate::cluster::slot_table::{ClientNetwork, Member, SlotTable};
-use crate::command::core::context::Cx;
-use crate::hub::Hub;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::{Proto, Reply};
+use crate::core::context::Cx;
+use larder_cluster::id::NodeId;
+use larder_cluster::placement::NO_OWNER;
+use larder_cluster::routing::{CACHED_REPLY_KINDS, RoutingView};
+use larder_cluster::slot_table::{ClientNetwork, Member, SlotTable};
+use larder_hub::Hub;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::{Proto, Reply};
 
 /// Indexes of cached replies in a view. The first three kinds have a second entry for RESP3. Clients on the
 /// external network have entries of their own, at an offset of [`EXTERNAL`].

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::command::core::registry;
-use crate::hub::clients::{Client, NO_COMMAND, flag};
+use crate::core::registry;
+use larder_hub::clients::{Client, NO_COMMAND, flag};
 
 /// Estimated memory of a connection without its buffers: task, registry entry and socket.
 const CONNECTION_BYTES: usize = 2048;

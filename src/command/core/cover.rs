@@ -11,11 +11,11 @@
 //! the slots. As for any command on data, the reply leaves only under a lease, and after the replicas have its writes.
 //!
 //! A handler calls [`Cover::begin`] before its work and [`Cover::finish`] after it. Its row has
-//! [`GatewayRule::AllSlots`](crate::command::core::spec::rules::GatewayRule::AllSlots).
+//! [`GatewayRule::AllSlots`](crate::core::spec::rules::GatewayRule::AllSlots).
 
-use crate::base::slot::ALL_SLOTS_COUNT;
-use crate::cluster::slot_set::SlotSet;
-use crate::command::core::context::Cx;
+use crate::core::context::Cx;
+use larder_base::slot::ALL_SLOTS_COUNT;
+use larder_cluster::slot_set::SlotSet;
 
 /// The slots on which a command works for a gateway.
 #[derive(Debug)]

@@ -6,23 +6,23 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-use crate::base::rules::lookup::Rule;
-use crate::base::slot::Slot;
-use crate::command::core::hot_keys::HotKeys;
-use crate::command::core::locked_shards::{LockedShards, ShardLock};
-use crate::hub::clients::blocked::BlockedKey;
-use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
-use crate::hub::rules::RuleReader;
-use crate::hub::stats::usage::ReadSample;
-use crate::store::curve::SampledKey;
-use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found, ReadEntry};
-use crate::store::index::prefetch::PrefetchTarget;
-use crate::store::key::{Key, ShardMap};
-use crate::store::keyspace::Keyspace;
-use crate::store::keyspace::guard::ShardGuard;
-use crate::store::memory::stats::RemovalStats;
-use crate::store::shard::Shard;
-use crate::store::shard_set::ShardSet;
+use crate::core::hot_keys::HotKeys;
+use crate::core::locked_shards::{LockedShards, ShardLock};
+use larder_base::rules::lookup::Rule;
+use larder_base::slot::Slot;
+use larder_hub::cache::rules::RuleReader;
+use larder_hub::clients::blocked::BlockedKey;
+use larder_hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
+use larder_hub::stats::usage::ReadSample;
+use larder_store::curve::SampledKey;
+use larder_store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found, ReadEntry};
+use larder_store::index::prefetch::PrefetchTarget;
+use larder_store::key::{Key, ShardMap};
+use larder_store::keyspace::Keyspace;
+use larder_store::keyspace::guard::ShardGuard;
+use larder_store::memory::stats::RemovalStats;
+use larder_store::shard::Shard;
+use larder_store::shard_set::ShardSet;
 
 const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
 
@@ -39,17 +39,17 @@ mod read_mode {
 /// A command's view of the data: the session's database in the locked shards.
 #[derive(Debug)]
 pub struct Data<'a> {
-    pub(in crate::command) keyspace: &'a Keyspace,
-    pub(in crate::command) locked: LockedShards<'a>,
+    pub(crate) keyspace: &'a Keyspace,
+    pub(crate) locked: LockedShards<'a>,
     /// Shards reserved by a long script, which then needs no locks between its commands.
     reserved_shards: ShardSet,
     /// The command's only key, hashed before it was locked.
     hashed_key: Option<(&'a [u8], &'a PrefetchTarget)>,
     /// The same for a command with several keys.
-    pub(in crate::command) hashed_keys: &'a [PrefetchTarget],
+    pub(crate) hashed_keys: &'a [PrefetchTarget],
     /// The worker's hot keys. A read adds its key if it left the entry unchanged. `None` unless the command may use
-    /// [shared locks](crate::command::core::spec::Spec::shares_locks).
-    pub(in crate::command) hot_keys: Option<&'a HotKeys>,
+    /// [shared locks](crate::core::spec::Spec::shares_locks).
+    pub(crate) hot_keys: Option<&'a HotKeys>,
     /// EXEC or a script holds the locks across several commands.
     pub keeps_locks: bool,
     pub db: usize,
@@ -69,8 +69,8 @@ pub struct Data<'a> {
     /// Changed keys, counted as for INFO's `rdb_changes_since_last_save`.
     pub dirty: u64,
     /// Event classes with subscribers, as bits of `notify-keyspace-events`.
-    pub(in crate::command) event_classes: u32,
-    pub(in crate::command) events: Vec<KeyspaceEvent>,
+    pub(crate) event_classes: u32,
+    pub(crate) events: Vec<KeyspaceEvent>,
 }
 
 impl<'a> Data<'a> {
@@ -124,7 +124,7 @@ impl<'a> Data<'a> {
 
     /// As [`Data::existing_db`], by the number of the shard.
     #[inline(always)]
-    pub(in crate::command) fn locked_part(&self, shard: usize) -> Option<&Db> {
+    pub(crate) fn locked_part(&self, shard: usize) -> Option<&Db> {
         self.locked.get(shard)?.shard().existing_db(self.db)
     }
 
@@ -136,12 +136,7 @@ impl<'a> Data<'a> {
 
     /// Takes over the lock of a command's only key.
     #[inline(always)]
-    pub(in crate::command) fn hold_key(
-        &mut self,
-        lock: ShardLock<'a>,
-        bytes: &'a [u8],
-        target: &'a PrefetchTarget,
-    ) {
+    pub(crate) fn hold_key(&mut self, lock: ShardLock<'a>, bytes: &'a [u8], target: &'a PrefetchTarget) {
         self.locked.hold(lock);
         self.hashed_key = Some((bytes, target));
     }
@@ -166,24 +161,24 @@ impl<'a> Data<'a> {
     }
 
     /// Reserves more shards, whose locks must be held.
-    pub(in crate::command) fn reserve_shards(&mut self, shards: ShardSet) {
+    pub(crate) fn reserve_shards(&mut self, shards: ShardSet) {
         self.reserved_shards |= shards;
     }
 
     /// Ends the reservation, and returns its shards.
-    pub(in crate::command) fn release_reserved(&mut self) -> ShardSet {
+    pub(crate) fn release_reserved(&mut self) -> ShardSet {
         std::mem::take(&mut self.reserved_shards)
     }
 
     /// Locks the reserved shards, unless locks are held.
-    pub(in crate::command) fn relock_reserved(&mut self) {
+    pub(crate) fn relock_reserved(&mut self) {
         if !self.has_locks() {
             self.lock_shards(self.reserved_shards);
         }
     }
 
     /// Locks one more shard without waiting. Returns false if it is locked or reserved by others.
-    pub(in crate::command) fn try_lock_shard(&mut self, shard: usize) -> bool {
+    pub(crate) fn try_lock_shard(&mut self, shard: usize) -> bool {
         if self.locked.get(shard).is_some() {
             return true;
         }
@@ -202,7 +197,7 @@ impl<'a> Data<'a> {
 
     /// Visits the exclusively locked shards and their numbers in ascending order.
     #[inline]
-    pub(in crate::command) fn for_each_locked(&mut self, mut visit: impl FnMut(usize, &mut ShardGuard<'a>)) {
+    pub(crate) fn for_each_locked(&mut self, mut visit: impl FnMut(usize, &mut ShardGuard<'a>)) {
         for guard in self.locked.exclusive() {
             visit(guard.number(), guard);
         }
@@ -414,7 +409,7 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Reports the read of a sampled key to the [simulations](crate::store::curve).
+    /// Reports the read of a sampled key to the [simulations](larder_store::curve).
     #[cold]
     fn simulate_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
         // Every simulated cache has a hot key too, and its readers would all wait for the simulations' lock.
@@ -428,7 +423,7 @@ impl<'a> Data<'a> {
     }
 
     /// Sends the following reads to the statistics of prefixes; `None` ends that.
-    pub(in crate::command) fn set_sample(&mut self, sample: Option<ReadSample<'a>>) {
+    pub(crate) fn set_sample(&mut self, sample: Option<ReadSample<'a>>) {
         self.read_mode &= !read_mode::SAMPLED;
         if sample.is_some() {
             self.read_mode |= read_mode::SAMPLED;
@@ -437,7 +432,7 @@ impl<'a> Data<'a> {
     }
 
     /// Counts no further reads, because the request has waited for a fill and was counted when it arrived.
-    pub(in crate::command) fn stop_counting_reads(&mut self) {
+    pub(crate) fn stop_counting_reads(&mut self) {
         self.read_mode |= read_mode::COUNTED;
     }
 
@@ -519,9 +514,9 @@ mod tests {
     use std::time::Duration;
 
     use super::{Data, PrefetchTarget, ShardSet};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use larder_store::eviction::policy::Policy;
+    use larder_store::key::ShardMap;
+    use larder_store::keyspace::Keyspace;
 
     #[test]
     fn a_locked_shard_is_not_locked_twice() {

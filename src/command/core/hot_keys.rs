@@ -1,4 +1,4 @@
-//! The keys that a worker probably reads under a [shared lock](crate::command::dispatch::locks::hot_reads).
+//! The keys that a worker probably reads under a [shared lock](crate::dispatch::locks::hot_reads).
 
 use std::cell::Cell;
 

@@ -4,10 +4,10 @@
 //! command's name at 0. [`MalformedKeys`] means that the command will fail with a syntax error, so routing
 //! ignores its keys.
 
-use crate::base::num::parse_i64;
-use crate::command::core::spec::Spec;
-use crate::command::core::spec::key_spec::{BeginSearch, FindKeys, KeyFlags, KeySpec, NOT_KEY};
-use crate::resp::args::Args;
+use crate::core::spec::Spec;
+use crate::core::spec::key_spec::{BeginSearch, FindKeys, KeyFlags, KeySpec, NOT_KEY};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
 
 /// The arguments do not match the key specs. Ignore the keys visited before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,14 +9,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::command::core::replicated_writes::ReplicatedWrites;
-use crate::hub::Hub;
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::core::replicated_writes::ReplicatedWrites;
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 /// First word of a [`LinkMessage`].
 const MESSAGE_NAME: &[u8] = b"@link";
@@ -76,7 +76,7 @@ pub enum LinkMessage<'a> {
     },
     /// The client of the next request caches its keys. The connection with this id receives their invalidations.
     TrackFor(u64),
-    /// Limits the next command that [covers slots](crate::command::core::cover) to these ranges; `None` ends that.
+    /// Limits the next command that [covers slots](crate::core::cover) to these ranges; `None` ends that.
     Cover(Option<&'a str>),
     /// Names the client of the next requests, which may get provisional replies.
     Client(LinkClient),

@@ -2,10 +2,10 @@
 
 use std::cell::Cell;
 
-use crate::store::keyspace::Keyspace;
-use crate::store::keyspace::guard::{ShardGuard, SharedGuard};
-use crate::store::shard::Shard;
-use crate::store::shard_set::ShardSet;
+use larder_store::keyspace::Keyspace;
+use larder_store::keyspace::guard::{ShardGuard, SharedGuard};
+use larder_store::shard::Shard;
+use larder_store::shard_set::ShardSet;
 
 /// Positions that [`LockedShards`] remembers. With more shards, some locks must be searched.
 const POSITIONS_MAX: usize = 32;
@@ -19,7 +19,7 @@ thread_local! {
 #[derive(Debug)]
 pub enum ShardLock<'a> {
     Exclusive(ShardGuard<'a>),
-    /// The command reads only [hot keys](crate::command::dispatch::locks::hot_reads) there.
+    /// The command reads only [hot keys](crate::dispatch::locks::hot_reads) there.
     Shared(SharedGuard<'a>),
 }
 

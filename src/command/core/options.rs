@@ -2,9 +2,9 @@
 //!
 //! A value is never taken for a name, so a command that reads its words only here cannot confuse the two.
 
-use crate::base::num::parse_i64;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// No option has a longer name.
 const NAME_BYTES_MAX: usize = 16;

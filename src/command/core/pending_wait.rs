@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::hub::clients::blocked::Waiter;
-use crate::resp::args::OwnedArgs;
-use crate::resp::reply::Reply;
+use larder_hub::clients::blocked::Waiter;
+use larder_resp::args::OwnedArgs;
+use larder_resp::reply::Reply;
 
 /// Reply to a command whose timeout expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,11 +7,11 @@
 use std::fmt::Write;
 use std::sync::OnceLock;
 
-use crate::base::text::same_bytes;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::core::context::Cx;
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use larder_base::text::same_bytes;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// Longest name of a command or subcommand: three machine words.
 const NAME_MAX: usize = 24;

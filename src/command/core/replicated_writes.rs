@@ -9,8 +9,8 @@
 use std::mem::{replace, take};
 use std::sync::Arc;
 
-use crate::hub::clients::Client;
-use crate::hub::replication::{Replication, WritePosition};
+use larder_hub::clients::Client;
+use larder_hub::mailboxes::replication::{Replication, WritePosition};
 
 /// Fewest writes for which the lists are pruned. Pruning locks each shard, so it should find several writes there.
 const PRUNED_WRITES_MIN: usize = 256;
@@ -142,11 +142,11 @@ impl ReplicatedWrites {
 #[cfg(test)]
 mod tests {
     use super::{PRUNED_WRITES_MIN, ReplicatedWrites};
-    use crate::base::slot::Slot;
-    use crate::cluster::id::NodeId;
-    use crate::hub::clients::{Client, signal};
-    use crate::hub::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
-    use crate::store::key::ShardMap;
+    use larder_base::slot::Slot;
+    use larder_cluster::id::NodeId;
+    use larder_hub::clients::{Client, signal};
+    use larder_hub::mailboxes::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
+    use larder_store::key::ShardMap;
 
     const NODE: NodeId = NodeId([1; 20]);
 

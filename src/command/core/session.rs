@@ -1,25 +1,25 @@
-//! Connection state as commands see it. Plain data: [`transaction`](crate::command::transaction) and
-//! [`pubsub`](crate::command::pubsub) change it.
+//! Connection state as commands see it. Plain data: [`transaction`](crate::transaction) and
+//! [`pubsub`](crate::pubsub) change it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::slot::Slot;
-use crate::cluster::slot_table::ClientNetwork;
-use crate::command::core::link::LinkSession;
-use crate::command::core::registry::Command;
-use crate::command::core::replicated_writes::ReplicatedWrites;
-use crate::command::core::subscriptions::Subscriptions;
-use crate::config::Config;
-use crate::hub::clients::{Client, flag};
-use crate::hub::cluster::AdminOutcome;
-use crate::hub::purge::Purge;
-use crate::hub::security::user::{User, user_id};
-use crate::rdb::version::RdbVersion;
-use crate::resp::args::OwnedArgs;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::store::observe::fill_leases::ConnectionId;
+use crate::core::link::LinkSession;
+use crate::core::registry::Command;
+use crate::core::replicated_writes::ReplicatedWrites;
+use crate::core::subscriptions::Subscriptions;
+use larder_base::slot::Slot;
+use larder_cluster::slot_table::ClientNetwork;
+use larder_config::Config;
+use larder_hub::cache::purge::Purge;
+use larder_hub::clients::{Client, flag};
+use larder_hub::cluster::AdminOutcome;
+use larder_hub::security::user::{User, user_id};
+use larder_rdb::version::RdbVersion;
+use larder_resp::args::OwnedArgs;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_store::observe::fill_leases::ConnectionId;
 
 /// When to close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

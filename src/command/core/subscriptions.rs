@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::pubsub::SubscriptionKind;
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_hub::pubsub::SubscriptionKind;
 
 type SubscribedNames = HashSet<Box<[u8]>, ahash::RandomState>;
 

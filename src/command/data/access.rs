@@ -4,17 +4,17 @@
 //! all keys ([`Data::get_value`]), which may remove expired ones. It then borrows the values together
 //! ([`Data::peek_value`]).
 
-use crate::command::core::context::Cx;
-use crate::command::core::data::Data;
-use crate::command::core::spec::key_spec::KeySpec;
-use crate::command::data::growth;
-use crate::config::Config;
-use crate::hub::pubsub::keyspace_events::{self, EventClass, KeyspaceEvent};
-use crate::resp::error::Error;
-use crate::store::collections::{EditError, EditOutcome, KeyOutcome};
-use crate::store::db::ExpiryUpdate;
-use crate::store::key::Key;
-use crate::store::value::{Thresholds, Typed, Value};
+use crate::core::context::Cx;
+use crate::core::data::Data;
+use crate::core::spec::key_spec::KeySpec;
+use crate::data::growth;
+use larder_config::Config;
+use larder_hub::pubsub::keyspace_events::{self, EventClass, KeyspaceEvent};
+use larder_resp::error::Error;
+use larder_store::collections::{EditError, EditOutcome, KeyOutcome};
+use larder_store::db::ExpiryUpdate;
+use larder_store::key::Key;
+use larder_store::value::{Thresholds, Typed, Value};
 
 /// The key of most commands: the first argument. Each command adds its flags.
 pub(super) const KEY: KeySpec = KeySpec::at(1);
@@ -26,12 +26,11 @@ pub enum CreateMissing {
     No,
 }
 
-impl From<EditError> for Error {
-    fn from(error: EditError) -> Self {
-        match error {
-            EditError::WrongType => Self::WrongType,
-            EditError::Full => Self::OutOfMemory,
-        }
+/// The reply to an edit that the store has refused.
+pub(super) fn edit_error(error: EditError) -> Error {
+    match error {
+        EditError::WrongType => Error::WrongType,
+        EditError::Full => Error::OutOfMemory,
     }
 }
 
@@ -116,7 +115,7 @@ impl Data<'_> {
         if found.is_none() && create == CreateMissing::No {
             return Ok(None);
         }
-        Ok(Some(db.edit_value(key, found, now_ms, edit)?))
+        Ok(Some(db.edit_value(key, found, now_ms, edit).map_err(edit_error)?))
     }
 
     /// Returns a key's value for reading. Counts as a hit or miss, and as an access.
@@ -154,13 +153,13 @@ impl Data<'_> {
     }
 
     /// Takes all keyspace events of the command, those of the store first. Disabled classes have none.
-    pub(in crate::command) fn take_events(&mut self) -> Vec<KeyspaceEvent> {
+    pub(crate) fn take_events(&mut self) -> Vec<KeyspaceEvent> {
         self.insert_store_events(0);
         std::mem::take(&mut self.events)
     }
 
     /// Moves the store's events before those that the command has recorded, which start at index `at`.
-    pub(in crate::command) fn insert_store_events(&mut self, at: usize) {
+    pub(crate) fn insert_store_events(&mut self, at: usize) {
         let enabled = self.event_classes;
         if enabled & keyspace_events::STORE_CLASSES == 0 {
             return;

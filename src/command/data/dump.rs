@@ -3,29 +3,29 @@
 //! RESTORE checks all options before it looks up the key, and the payload before it changes the key. Payloads are
 //! untrusted: [`value_dump`] validates them completely.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::category;
-use crate::command::core::spec::flags::{ASKING, DENYOOM, Flags, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec, SpecBuilder};
-use crate::command::data::growth;
-use crate::command::dispatch::locks;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::rdb::expansion;
-use crate::rdb::value_dump::{self, InvalidDump};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::attributes::Attributes;
-use crate::store::capture::records::put_attributes;
-use crate::store::db::Found;
-use crate::store::entry::Metadata;
-use crate::store::key::Key;
-use crate::store::put::NewValue;
-use crate::store::value::Value;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::category;
+use crate::core::spec::flags::{ASKING, DENYOOM, Flags, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Spec, SpecBuilder};
+use crate::data::growth;
+use crate::dispatch::locks;
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_rdb::expansion;
+use larder_rdb::value_dump::{self, InvalidDump};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::attributes::Attributes;
+use larder_store::capture::records::put_attributes;
+use larder_store::db::Found;
+use larder_store::entry::Metadata;
+use larder_store::key::Key;
+use larder_store::put::NewValue;
+use larder_store::value::Value;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

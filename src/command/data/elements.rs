@@ -4,19 +4,19 @@
 //! A cursor is a position in the order of the elements' hashes, and these differ between processes. So it also has a tag
 //! of its process. After a migration, failover or restart the tag is another one, and the scan starts over.
 
-use crate::base::glob;
-use crate::base::limits::{PATTERN_MAX_BYTES, REPEATS_MAX};
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::dispatch::route::{self, AdmitError};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::Reply;
-use crate::store::value::ValueType;
-use crate::store::value::hash_table::{CURSOR_BITS, element_hash};
-use crate::store::value::listpack::Element;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::dispatch::route::{self, AdmitError};
+use larder_base::glob;
+use larder_base::limits::{PATTERN_MAX_BYTES, REPEATS_MAX};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::Reply;
+use larder_store::value::ValueType;
+use larder_store::value::hash_table::{CURSOR_BITS, element_hash};
+use larder_store::value::listpack::Element;
 
 /// Elements that a scan step visits without COUNT, as in Redis.
 const COUNT_DEFAULT: usize = 10;
@@ -231,7 +231,7 @@ pub fn checked_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
 #[cfg(test)]
 mod tests {
     use super::parse_scan_cursor;
-    use crate::resp::error::Error;
+    use larder_resp::error::Error;
 
     #[test]
     fn cursors_are_read_as_redis_reads_them() {

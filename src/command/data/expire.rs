@@ -3,17 +3,17 @@
 //! Expiration times are stored as Unix timestamps in milliseconds. A time in the past deletes the key at once,
 //! and the reply is 1.
 
-use crate::base::num::parse_i64;
-use crate::command::cache::rule_effects;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::cache::rule_effects;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

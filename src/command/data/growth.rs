@@ -1,20 +1,20 @@
-//! Asks the store whether it has [room](crate::store::memory::growth) for a write, and adds up the writes of a transaction
+//! Asks the store whether it has [room](larder_store::memory::growth) for a write, and adds up the writes of a transaction
 //! or script.
 //!
 //! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be larger than its request. In
 //! transactions and scripts, each command is also checked by its request, and its true growth is measured afterwards.
 
-use crate::command::cache::rule_effects;
-use crate::command::core::context::Cx;
-use crate::command::core::registry::Command;
-use crate::command::core::spec::CommandGroup;
-use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::dispatch::locks;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::db::Found;
-use crate::store::key::Key;
-use crate::store::value::Value;
+use crate::cache::rule_effects;
+use crate::core::context::Cx;
+use crate::core::registry::Command;
+use crate::core::spec::CommandGroup;
+use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
+use crate::dispatch::locks;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::db::Found;
+use larder_store::key::Key;
+use larder_store::value::Value;
 
 /// Smaller writes reserve no memory. They only check the limit, and the next write evicts what they exceed.
 pub const EVICTION_MIN_BYTES: usize = 4096;

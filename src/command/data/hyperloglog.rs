@@ -4,21 +4,21 @@
 //! before use. A dense HyperLogLog is changed in place. A sparse one, of at most 3000 bytes by default, is edited
 //! in a copy.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, INSERT, KeySpec, RO, RW};
-use crate::command::core::spec::rules::GatewayRule;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::string::{find_string, get_string};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::{ExpiryUpdate, Found, NewString};
-use crate::store::key::Key;
-use crate::store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, sparse};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, RO, RW};
+use crate::core::spec::rules::GatewayRule;
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::string::{find_string, get_string};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::{ExpiryUpdate, Found, NewString};
+use larder_store::key::Key;
+use larder_store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, sparse};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -85,10 +85,8 @@ pub const COMMANDS: &[Spec] = &[
 const NOT_HYPERLOGLOG: Error = Error::Fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Error = Error::Fixed("INVALIDOBJ Corrupted HLL object detected");
 
-impl From<CorruptHll> for Error {
-    fn from(_: CorruptHll) -> Self {
-        CORRUPTED
-    }
+fn corrupted(_: CorruptHll) -> Error {
+    CORRUPTED
 }
 
 /// Returns the encoding of a key's HyperLogLog, or an error if the string is not one.
@@ -153,7 +151,7 @@ fn add_copied(
     let mut changes = u64::from(found.is_none());
     for element in elements.iter() {
         let (index, value) = hll::register_for(element);
-        changes += u64::from(hll::raise(&mut bytes, index, value, sparse_max)?);
+        changes += u64::from(hll::raise(&mut bytes, index, value, sparse_max).map_err(corrupted)?);
     }
     if changes > 0 {
         hll::invalidate(&mut bytes);
@@ -169,7 +167,7 @@ fn pfcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             let key = cx.data.key(bytes);
             let Some(found) = get_string(cx, &key)? else { continue };
             encoding(cx, &key, found)?;
-            hll::merge(&mut registers, cx.data.db(&key).string(found))?;
+            hll::merge(&mut registers, cx.data.db(&key).string(found)).map_err(corrupted)?;
         }
         hll::count_registers(&registers)
     } else {
@@ -191,7 +189,7 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
     if let Some(count) = hll::cached_count(db.string(found)) {
         return Ok(count);
     }
-    let count = hll::count(db.string(found))?;
+    let count = hll::count(db.string(found)).map_err(corrupted)?;
     let (at, bytes) = hll::encode_cached_count(count);
     if !db.write_range(key, found, at, &bytes, now_ms) {
         let edited = db.edit_string(key, Some(found), now_ms, |string| string.write_at(at, &bytes));
@@ -208,17 +206,17 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let key = cx.data.key(bytes);
         let Some(found) = get_string(cx, &key)? else { continue };
         dense |= encoding(cx, &key, found)? == HllEncoding::Dense;
-        hll::merge(&mut registers, cx.data.db(&key).string(found))?;
+        hll::merge(&mut registers, cx.data.db(&key).string(found)).map_err(corrupted)?;
     }
     let sparse_max = cx.thresholds().hll_sparse_max_bytes;
     let key = cx.data.key(&args[1]);
     let found = find_string(cx, &key)?;
     let mut bytes = found.map_or_else(hll::empty, |found| cx.data.db(&key).string(found).to_vec());
     if dense {
-        hll::to_dense(&mut bytes)?;
+        hll::to_dense(&mut bytes).map_err(corrupted)?;
     }
     for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-        hll::raise(&mut bytes, index, *value, sparse_max)?;
+        hll::raise(&mut bytes, index, *value, sparse_max).map_err(corrupted)?;
     }
     hll::invalidate(&mut bytes);
     put(cx, &key, found, &bytes)?;
@@ -242,8 +240,8 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.bulk_str(&sparse::decode(cx.data.db(&key).string(found)));
     } else if is(b"getreg") || is(b"todense") {
         let mut bytes = cx.data.db(&key).string(found).to_vec();
-        let converted = hll::to_dense(&mut bytes)?;
-        let registers = hll::registers(&bytes)?;
+        let converted = hll::to_dense(&mut bytes).map_err(corrupted)?;
+        let registers = hll::registers(&bytes).map_err(corrupted)?;
         if converted {
             put(cx, &key, Some(found), &bytes)?;
             cx.data.dirty += 1;

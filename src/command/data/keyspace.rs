@@ -3,24 +3,24 @@
 //! DEL and UNLINK are equal: removed values are freed after the locks are released, and large ones in the
 //! background.
 
-use crate::base::num::parse_i64;
-use crate::command::cache::{refresh, rule_effects};
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::session::Session;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
-use crate::command::core::spec::rules::{GatewayRule, SlotMerge, TransferRule};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::growth;
-use crate::config::Config;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::Found;
-use crate::store::key::Key;
+use crate::cache::{refresh, rule_effects};
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::session::Session;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
+use crate::core::spec::rules::{GatewayRule, SlotMerge, TransferRule};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::growth;
+use larder_base::num::parse_i64;
+use larder_config::Config;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::Found;
+use larder_store::key::Key;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

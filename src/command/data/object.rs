@@ -3,18 +3,18 @@
 //! As in Redis, FREQ needs an LFU policy, and IDLETIME any other: clients find out the kind of policy by the error.
 //! The idle time wraps after 18 hours and the frequency ends at 3, which is enough for the eviction policies.
 
-use crate::base::num::parse_i64;
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::key_spec::{KeySpec, RO};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, category};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::{Db, Found};
-use crate::store::value::ValueRef;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::key_spec::{KeySpec, RO};
+use crate::core::spec::{CommandGroup, Handler, Spec, category};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::{Db, Found};
+use larder_store::value::ValueRef;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)

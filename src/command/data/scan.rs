@@ -22,27 +22,27 @@
 //! In a cluster, the databases 1 to 15 have one slot each, which is slot 0 in their cursors. Their only shard is locked
 //! for the whole command.
 
-use crate::base::glob;
-use crate::base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
-use crate::base::slot::{SLOT_COUNT, Slot};
-use crate::cluster::routing::RoutingView;
-use crate::command::core::context::Cx;
-use crate::command::core::cover::Cover;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY};
-use crate::command::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge};
-use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::command::data::elements::checked_pattern;
-use crate::command::data::elements::parse_scan_cursor;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::index::ScanPosition;
-use crate::store::index::scan::ScanCursor;
-use crate::store::local_slot::LocalSlot;
-use crate::store::value::ValueType;
+use crate::core::context::Cx;
+use crate::core::cover::Cover;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY};
+use crate::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge};
+use crate::core::spec::{CommandGroup, Spec, category};
+use crate::data::elements::checked_pattern;
+use crate::data::elements::parse_scan_cursor;
+use larder_base::glob;
+use larder_base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
+use larder_base::slot::{SLOT_COUNT, Slot};
+use larder_cluster::routing::RoutingView;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::index::ScanPosition;
+use larder_store::index::scan::ScanCursor;
+use larder_store::local_slot::LocalSlot;
+use larder_store::value::ValueType;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -440,8 +440,8 @@ fn count_covered(cx: &mut Cx<'_>, cover: Cover) {
 #[cfg(test)]
 mod tests {
     use super::{END, KeyspaceCursor};
-    use crate::base::rng::Rng;
-    use crate::store::index::ScanPosition;
+    use larder_base::rng::Rng;
+    use larder_store::index::ScanPosition;
 
     #[test]
     fn cursors_survive_doubles_and_proxies() {

@@ -12,24 +12,24 @@
 
 use smallvec::SmallVec;
 
-use crate::base::slot::{Slot, slot_in};
-use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_table::SlotRange;
-use crate::command::cache::rule_effects::is_pinned;
-use crate::command::core::context::{Cx, WorkerLocal, WorkerState};
-use crate::command::core::keys;
-use crate::command::core::registry::Command;
-use crate::command::core::replicated_writes::ReplicatedWrites;
-use crate::command::core::session::Session;
-use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::core::spec::rules::MultiRule;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::config::choices::{EvictionPolicy, WriteAcks};
-use crate::hub::Hub;
-use crate::hub::replication::WritePosition;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::shard_set::ShardSet;
+use crate::cache::rule_effects::is_pinned;
+use crate::core::context::{Cx, WorkerLocal, WorkerState};
+use crate::core::keys;
+use crate::core::registry::Command;
+use crate::core::replicated_writes::ReplicatedWrites;
+use crate::core::session::Session;
+use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
+use crate::core::spec::rules::MultiRule;
+use crate::core::spec::{CommandGroup, Spec};
+use larder_base::slot::{Slot, slot_in};
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_table::SlotRange;
+use larder_config::choices::{EvictionPolicy, WriteAcks};
+use larder_hub::Hub;
+use larder_hub::mailboxes::replication::WritePosition;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::shard_set::ShardSet;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
 #[inline]

@@ -2,13 +2,13 @@
 
 use std::mem::replace;
 
-use crate::command::core::context::Cx;
-use crate::command::core::keys;
-use crate::command::core::registry::Command;
-use crate::command::core::spec::rules::AuditRule;
-use crate::command::dispatch::redact;
-use crate::hub::security::audit::AuditEvent;
-use crate::resp::args::Args;
+use crate::core::context::Cx;
+use crate::core::keys;
+use crate::core::registry::Command;
+use crate::core::spec::rules::AuditRule;
+use crate::dispatch::redact;
+use larder_hub::security::audit::AuditEvent;
+use larder_resp::args::Args;
 
 /// Arguments of a command in the audit log, and the bytes of each. Settings have no limit.
 const AUDIT_ARGS_MAX: usize = 32;

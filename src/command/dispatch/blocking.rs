@@ -1,22 +1,22 @@
 //! Blocked clients: runs their commands again when a key changes.
 //!
-//! [`wait`](crate::command::dispatch::wait) describes how a client blocks. The worker that changes one of its
+//! [`wait`](crate::dispatch::wait) describes how a client blocks. The worker that changes one of its
 //! keys runs the [`ParkedCommand`] again. It does so before it sends its own reply, so the order equals
 //! Redis's: keys by time of change, then clients by time of arrival.
 
-use crate::base::slot::Slot;
-use crate::command::acl;
-use crate::command::acl::check::AclRequest;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::pending_wait::TimeoutReply;
-use crate::command::core::registry::Command;
-use crate::command::core::session::{RunMode, Session};
-use crate::command::dispatch::run::{AdmittedRequest, CommandOutcome, run};
-use crate::hub::Hub;
-use crate::hub::clients::blocked::{WaitKind, WaitState, Waiter};
-use crate::hub::clients::signal;
-use crate::resp::args::OwnedArgs;
-use crate::resp::reply::Reply;
+use crate::acl;
+use crate::acl::check::AclRequest;
+use crate::core::context::WorkerLocal;
+use crate::core::pending_wait::TimeoutReply;
+use crate::core::registry::Command;
+use crate::core::session::{RunMode, Session};
+use crate::dispatch::run::{AdmittedRequest, CommandOutcome, run};
+use larder_base::slot::Slot;
+use larder_hub::Hub;
+use larder_hub::clients::blocked::{WaitKind, WaitState, Waiter};
+use larder_hub::clients::signal;
+use larder_resp::args::OwnedArgs;
+use larder_resp::reply::Reply;
 
 /// A blocked client's request, with all that is needed to run it again.
 pub struct ParkedCommand {

@@ -1,22 +1,22 @@
 //! Checks between command lookup and execution. Their order is Redis's and decides which error the client
 //! sees. They change no data except by eviction.
 
-use crate::base::slot::Slot;
-use crate::command::acl;
-use crate::command::acl::check::{AclRequest, DenialContext};
-use crate::command::cache::rule_effects;
-use crate::command::cluster::gateway;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
-use crate::command::core::spec::CommandGroup;
-use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
-use crate::command::data::growth::{self, EVICTION_MIN_BYTES};
-use crate::command::dispatch::route::{self, AdmitError};
-use crate::command::dispatch::{acks, joining, missing_database, restrictions};
-use crate::hub::Hub;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::acl;
+use crate::acl::check::{AclRequest, DenialContext};
+use crate::cache::rule_effects;
+use crate::cluster::gateway;
+use crate::core::context::WorkerLocal;
+use crate::core::registry::Command;
+use crate::core::session::Session;
+use crate::core::spec::CommandGroup;
+use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
+use crate::data::growth::{self, EVICTION_MIN_BYTES};
+use crate::dispatch::route::{self, AdmitError};
+use crate::dispatch::{acks, joining, missing_database, restrictions};
+use larder_base::slot::Slot;
+use larder_hub::Hub;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// Runs all checks. Returns the slot of the command's keys, or `None` outside a cluster.
 ///

@@ -2,25 +2,25 @@
 //!
 //! Synchronous. On return, the reply is in `reply`, and the session says whether to close the connection.
 
-pub use crate::command::dispatch::run::CommandOutcome;
+pub use crate::dispatch::run::CommandOutcome;
 
 use std::sync::atomic::Ordering;
 
-use crate::command::cluster::gateway;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::session::{Closing, ReplyMode, Session};
-use crate::command::core::spec::rules::MultiRule;
-use crate::command::dispatch::route::{self, AdmitError};
-use crate::command::dispatch::run::{AdmittedRequest, run};
-use crate::command::dispatch::{blocking, checks};
-use crate::command::{pubsub, transaction};
-use crate::hub::Hub;
-use crate::hub::clients::PauseKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::Reply;
+use crate::cluster::gateway;
+use crate::core::context::WorkerLocal;
+use crate::core::registry::{self, Command};
+use crate::core::session::{Closing, ReplyMode, Session};
+use crate::core::spec::rules::MultiRule;
+use crate::dispatch::route::{self, AdmitError};
+use crate::dispatch::run::{AdmittedRequest, run};
+use crate::dispatch::{blocking, checks};
+use crate::{pubsub, transaction};
+use larder_hub::Hub;
+use larder_hub::clients::PauseKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::Reply;
 
 /// Runs a request and writes its reply.
 #[inline(never)]

@@ -5,14 +5,14 @@
 //! locks are released ([`send_invalidations`]). A client's own messages thus follow its reply, or that of
 //! EXEC.
 
-use crate::command::core::context::Cx;
-use crate::command::core::keys;
-use crate::command::core::registry::Command;
-use crate::command::core::session::ReplyMode;
-use crate::command::core::spec::CommandGroup;
-use crate::config::Config;
-use crate::hub::tracking::DeliveryContext;
-use crate::resp::args::Args;
+use crate::core::context::Cx;
+use crate::core::keys;
+use crate::core::registry::Command;
+use crate::core::session::ReplyMode;
+use crate::core::spec::CommandGroup;
+use larder_config::Config;
+use larder_hub::tracking::DeliveryContext;
+use larder_resp::args::Args;
 
 /// Records the keys that a read-only command has read, for a client that tracks keys in default mode.
 ///

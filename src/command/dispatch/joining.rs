@@ -4,17 +4,17 @@
 //! be able to log in. It can ask for the node's state, as probes and `larder cluster status` do, and recover a cluster
 //! without a quorum. It cannot change the node, and learns no keys, messages or commands of others.
 
-use crate::command::cluster::gateway::hold_for_this_node;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
-use crate::command::core::spec::CommandGroup;
-use crate::command::core::spec::flags::ADMIN;
-use crate::command::dispatch::route::{self, AdmitError, DataScope};
-use crate::hub::clients::flag;
-use crate::hub::persistence::Restriction;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::cluster::gateway::hold_for_this_node;
+use crate::core::context::WorkerLocal;
+use crate::core::registry::Command;
+use crate::core::session::Session;
+use crate::core::spec::CommandGroup;
+use crate::core::spec::flags::ADMIN;
+use crate::dispatch::route::{self, AdmitError, DataScope};
+use larder_hub::clients::flag;
+use larder_hub::mailboxes::persistence::Restriction;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// Longest wait of a command without data for the first lease. In a healthy cluster, clients see no error.
 const WAIT_MAX_MS: u64 = 3_000;

@@ -3,15 +3,15 @@
 //! Many clients ignore a failed SELECT, and would then use and flush the keys of another application. So a connection has no
 //! database after such a SELECT. Closing it is not enough, because a client may connect again and go on in database 0.
 
-use crate::base::limits::DATABASES_MAX;
-use crate::base::num::parse_u64;
-use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
-use crate::command::core::spec::CommandGroup;
-use crate::command::core::spec::rules::GatewayRule;
-use crate::hub::Hub;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::core::registry::Command;
+use crate::core::session::Session;
+use crate::core::spec::CommandGroup;
+use crate::core::spec::rules::GatewayRule;
+use larder_base::limits::DATABASES_MAX;
+use larder_base::num::parse_u64;
+use larder_hub::Hub;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// Rejects the SELECT of such a database before it runs or is queued, and then all commands that may need a database.
 ///

@@ -5,12 +5,12 @@
 //!
 //! Keys are identified by their address, so the input must stay unchanged until [`Lookahead::clear`].
 
-use crate::base::slot::Slot;
-use crate::command::core::hot_keys::HotKeys;
-use crate::resp::args::Args;
-use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
-use crate::store::keyspace::Keyspace;
-use crate::store::value::hash_table::element_hash;
+use crate::core::hot_keys::HotKeys;
+use larder_base::slot::Slot;
+use larder_resp::args::Args;
+use larder_store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
+use larder_store::keyspace::Keyspace;
+use larder_store::value::hash_table::element_hash;
 
 /// Position of the element to look up in a collection.
 const MEMBER_AT: usize = 2;

@@ -2,9 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use crate::command::core::spec::Spec;
-use crate::config::param;
-use crate::resp::args::Args;
+use crate::core::spec::Spec;
+use larder_config::param;
+use larder_resp::args::Args;
 
 /// Replaces a secret argument.
 pub const REDACTED: &str = "(redacted)";
@@ -60,8 +60,8 @@ fn is_preceded_by(
 #[cfg(test)]
 mod tests {
     use super::is_secret;
-    use crate::command::families;
-    use crate::resp::args::OwnedArgs;
+    use crate::families;
+    use larder_resp::args::OwnedArgs;
 
     #[test]
     fn passwords_are_found() {

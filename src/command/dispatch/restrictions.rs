@@ -1,19 +1,19 @@
 //! Checks while a snapshot is loaded or saved, and while the server replicates a Redis. They run before any lock is
 //! taken.
 
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::keys;
-use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
-use crate::command::core::spec::Spec;
-use crate::command::core::spec::flags::{READONLY, WRITE};
-use crate::command::core::spec::rules::MultiRule;
-use crate::command::dispatch::route::AdmitError;
-use crate::hub::Hub;
-use crate::hub::persistence::Restriction;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::key::Key;
+use crate::core::context::WorkerLocal;
+use crate::core::keys;
+use crate::core::registry::Command;
+use crate::core::session::Session;
+use crate::core::spec::Spec;
+use crate::core::spec::flags::{READONLY, WRITE};
+use crate::core::spec::rules::MultiRule;
+use crate::dispatch::route::AdmitError;
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::Restriction;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::key::Key;
 
 /// Longest wait of a write for a snapshot. Then the write saves the old value itself.
 const WRITE_DELAY_MAX_MS: u64 = 1_000;

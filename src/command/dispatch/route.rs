@@ -5,24 +5,24 @@
 //!
 //! The check runs twice. The first one rejects most requests before any lock is taken. The second one runs
 //! under the locks, because a slot may have moved in between (see
-//! [`SlotRouter`](crate::cluster::routing::SlotRouter)). Outside a cluster neither runs.
+//! [`SlotRouter`](larder_cluster::routing::SlotRouter)). Outside a cluster neither runs.
 
-use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
-use crate::base::slot::{Slot, slot_of};
-use crate::cluster::routing::SlotLocation;
-use crate::command::core::context::{WorkerLocal, WorkerState};
-use crate::command::core::keys;
-use crate::command::core::link::Refusal;
-use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
-use crate::command::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
-use crate::command::core::spec::rules::{GatewayRule, MultiRule};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::core::context::{WorkerLocal, WorkerState};
+use crate::core::keys;
+use crate::core::link::Refusal;
+use crate::core::registry::Command;
+use crate::core::session::Session;
+use crate::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
+use crate::core::spec::rules::{GatewayRule, MultiRule};
+use crate::core::spec::{CommandGroup, Spec};
+use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_base::slot::{Slot, slot_of};
+use larder_cluster::routing::SlotLocation;
+use larder_hub::Hub;
+use larder_hub::cluster::counters::increment;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 /// Reason why a command does not run now.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ pub fn admit(
 }
 
 /// Admits a command that accesses no data. A node that has left its cluster sends publications to a member.
-pub(in crate::command) fn admit_without_data(
+pub(crate) fn admit_without_data(
     worker: &mut WorkerLocal,
     session: &mut Session,
     command: &Command,
@@ -190,7 +190,7 @@ fn not_served_reason(hub: &Hub, worker: &mut WorkerState, session: &mut Session,
 }
 
 /// Returns whether a command changes all keys of the node. Such a command waits while [slots change
-/// owners](crate::cluster::routing::SlotRouter::is_ownership_changing).
+/// owners](larder_cluster::routing::SlotRouter::is_ownership_changing).
 #[inline]
 pub fn changes_all_keys(command: &Command) -> bool {
     let spec = command.spec;
@@ -259,7 +259,7 @@ pub fn write_error(hub: &Hub, session: &Session, reply: &mut Reply, error: &Erro
 
 /// Data that a command accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::command) enum DataScope {
+pub(crate) enum DataScope {
     Nothing,
     /// Data, but no named key.
     Node,
@@ -268,7 +268,7 @@ pub(in crate::command) enum DataScope {
 }
 
 /// Returns the data that a command accesses, or an error if its keys are in several slots.
-pub(in crate::command) fn data_scope(
+pub(crate) fn data_scope(
     worker: &mut WorkerLocal,
     session: &Session,
     command: &Command,

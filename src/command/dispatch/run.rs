@@ -3,24 +3,24 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::base::slot::Slot;
-use crate::command::admin::{latency, monitor, slowlog};
-use crate::command::cache::{rule_effects, sample};
-use crate::command::core::context::{Cx, WorkerLocal};
-use crate::command::core::data::Data;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::session::{RunMode, Session};
-use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
-use crate::command::core::spec::rules::MultiRule;
-use crate::command::data::growth;
-use crate::command::dispatch::{audit, invalidation, locks, route, wait};
-use crate::config::Config;
-use crate::hub::clients::{OutputBufferLimit, flag};
-use crate::hub::persistence::Restriction;
-use crate::metrics::workers::WorkerStats;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::admin::{latency, monitor, slowlog};
+use crate::cache::{rule_effects, sample};
+use crate::core::context::{Cx, WorkerLocal};
+use crate::core::data::Data;
+use crate::core::registry::{self, Command};
+use crate::core::session::{RunMode, Session};
+use crate::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
+use crate::core::spec::rules::MultiRule;
+use crate::data::growth;
+use crate::dispatch::{audit, invalidation, locks, route, wait};
+use larder_base::slot::Slot;
+use larder_config::Config;
+use larder_hub::clients::{OutputBufferLimit, flag};
+use larder_hub::mailboxes::persistence::Restriction;
+use larder_metrics::workers::WorkerStats;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 /// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

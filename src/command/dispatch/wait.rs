@@ -9,18 +9,18 @@
 
 use std::sync::Arc;
 
-use crate::base::long_double::{self, ParsedDecimal};
-use crate::command::core::context::Cx;
-use crate::command::core::keys;
-use crate::command::core::link::PROVISIONAL;
-use crate::command::core::pending_wait::{FillWait, PendingWait, TimeoutReply};
-use crate::command::core::registry::Command;
-use crate::command::core::session::RunMode;
-use crate::command::core::spec::rules::TimeoutArg;
-use crate::hub::clients::blocked::{WaitKind, Waiter};
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
-use crate::store::value::ValueType;
+use crate::core::context::Cx;
+use crate::core::keys;
+use crate::core::link::PROVISIONAL;
+use crate::core::pending_wait::{FillWait, PendingWait, TimeoutReply};
+use crate::core::registry::Command;
+use crate::core::session::RunMode;
+use crate::core::spec::rules::TimeoutArg;
+use larder_base::long_double::{self, ParsedDecimal};
+use larder_hub::clients::blocked::{WaitKind, Waiter};
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
+use larder_store::value::ValueType;
 
 /// Longest timeout in ms.
 const TIMEOUT_MAX_MS: f64 = i64::MAX as f64;

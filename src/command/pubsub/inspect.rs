@@ -1,17 +1,17 @@
 //! PUBSUB: lists and counts subscriptions.
 
-use crate::base::glob;
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{LOADING, PUBSUB, STALE};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::command::data::elements::checked_pattern;
-use crate::hub::pubsub::SubscriptionKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{LOADING, PUBSUB, STALE};
+use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::data::elements::checked_pattern;
+use larder_base::glob;
+use larder_hub::pubsub::SubscriptionKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 pub const COMMANDS: &[Spec] = &[Spec::container("pubsub", SUBCOMMANDS)
     .group(CommandGroup::PubSub)

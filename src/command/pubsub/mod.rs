@@ -13,12 +13,12 @@ pub mod subscribe;
 
 use std::sync::Arc;
 
-use crate::command::core::session::{ReplyMode, Session};
-use crate::hub::Hub;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::core::session::{ReplyMode, Session};
+use larder_hub::Hub;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
-/// The error of a node that [has departed](crate::hub::pubsub::PubSub::has_departed).
+/// The error of a node that [has departed](larder_hub::pubsub::PubSub::has_departed).
 const DEPARTED: Error = Error::Fixed(
     "CLUSTERDOWN This node has left its cluster, so it exchanges no messages with the others; use another node",
 );

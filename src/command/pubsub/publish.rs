@@ -1,15 +1,15 @@
 //! PUBLISH and SPUBLISH.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, Flags, LOADING, MAY_REPLICATE, PUBSUB, STALE};
-use crate::command::core::spec::key_spec::{KeySpec, NOT_KEY};
-use crate::command::core::spec::rules::{ChannelArgs, GatewayRule};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::pubsub::DEPARTED;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, Flags, LOADING, MAY_REPLICATE, PUBSUB, STALE};
+use crate::core::spec::key_spec::{KeySpec, NOT_KEY};
+use crate::core::spec::rules::{ChannelArgs, GatewayRule};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::pubsub::DEPARTED;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("publish", publish)

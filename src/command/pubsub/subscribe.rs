@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE};
-use crate::command::core::spec::key_spec::{KeySpec, NOT_KEY};
-use crate::command::core::spec::rules::{ChannelArgs, GatewayRule, SentinelRule};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::command::data::elements::checked_pattern;
-use crate::command::dispatch::locks;
-use crate::command::pubsub::{DEPARTED, deliver_queued, push_reply};
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::pubsub::SubscriptionKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE};
+use crate::core::spec::key_spec::{KeySpec, NOT_KEY};
+use crate::core::spec::rules::{ChannelArgs, GatewayRule, SentinelRule};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::data::elements::checked_pattern;
+use crate::dispatch::locks;
+use crate::pubsub::{DEPARTED, deliver_queued, push_reply};
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_hub::pubsub::SubscriptionKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 pub const COMMANDS: &[Spec] = &[
     row("subscribe", subscribe, -2, "2.0.0")

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::metrics::workers::WorkerStats;
-use crate::resp::error::code_of;
+use larder_metrics::workers::WorkerStats;
+use larder_resp::error::code_of;
 
 /// Numbers of errors by code. Commands have few different codes.
 #[derive(Debug, Default)]

@@ -3,30 +3,30 @@
 //! The key specs name the keys, so a script starts with their shards locked. It holds these locks until it
 //! ends, as EXEC does, and all its commands see the same time.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::{Cx, WorkerState};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{
+use crate::core::context::{Cx, WorkerState};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{
     Flags, MAY_REPLICATE, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, SKIP_MONITOR, STALE,
 };
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::command::core::spec::rules::ScriptSource;
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::dispatch::{locks, run};
-use crate::command::scripting::caught_errors::CaughtErrors;
-use crate::command::scripting::host::{ScriptHost, ScriptPermissions};
-use crate::command::scripting::interpreter_cache::{CompiledScript, ScriptCache};
-use crate::command::scripting::run_control::{self, ScriptRun};
-use crate::hub::Hub;
-use crate::hub::scripting::running::ScriptKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::script::convert::lua_to_resp;
-use crate::script::engine::{Engine, ReturnValue, RunInput};
-use crate::script::failure::Failure;
-use crate::script::functions::flags::ScriptFlags;
+use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
+use crate::core::spec::rules::ScriptSource;
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::dispatch::{locks, run};
+use crate::scripting::caught_errors::CaughtErrors;
+use crate::scripting::host::{ScriptHost, ScriptPermissions};
+use crate::scripting::interpreter_cache::{CompiledScript, ScriptCache};
+use crate::scripting::run_control::{self, ScriptRun};
+use larder_base::num::parse_i64;
+use larder_hub::Hub;
+use larder_hub::scripting::running::ScriptKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_script::convert::lua_to_resp;
+use larder_script::engine::{Engine, ReturnValue, RunInput};
+use larder_script::failure::Failure;
+use larder_script::functions::flags::ScriptFlags;
 
 pub const COMMANDS: &[Spec] = &[
     row(

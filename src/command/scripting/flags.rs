@@ -1,12 +1,12 @@
 //! The shebang line of a script, which declares its flags: `#!lua flags=no-writes,allow-oom`.
 
-use crate::command::core::registry::Command;
-use crate::command::core::spec::rules::ScriptSource;
-use crate::command::scripting::interpreter_cache::parse_digest;
-use crate::hub::Hub;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::script::functions::flags::ScriptFlags;
+use crate::core::registry::Command;
+use crate::core::spec::rules::ScriptSource;
+use crate::scripting::interpreter_cache::parse_digest;
+use larder_hub::Hub;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_script::functions::flags::ScriptFlags;
 
 /// Parses a script's shebang line. Returns the flags and the offset of the code, which includes the line's
 /// end so that line numbers stay correct.
@@ -63,7 +63,7 @@ pub fn declares_no_writes(hub: &Hub, command: &Command, args: Args<'_>) -> bool 
 #[cfg(test)]
 mod tests {
     use super::parse_shebang;
-    use crate::script::functions::flags::ScriptFlags;
+    use larder_script::functions::flags::ScriptFlags;
 
     #[test]
     fn the_shebang_line_declares_flags() {

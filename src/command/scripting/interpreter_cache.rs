@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 
-use crate::command::scripting::flags;
-use crate::hub::Hub;
-use crate::hub::scripting::cache::{Script, ScriptDigest};
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::script::engine::{CompiledCode, Engine, LuaEnvironment};
-use crate::script::failure::Failure;
-use crate::script::functions::flags::ScriptFlags;
-use crate::script::redis_api::{add_version, sha1_hex};
+use crate::scripting::flags;
+use larder_hub::Hub;
+use larder_hub::scripting::cache::{Script, ScriptDigest};
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_script::engine::{CompiledCode, Engine, LuaEnvironment};
+use larder_script::failure::Failure;
+use larder_script::functions::flags::ScriptFlags;
+use larder_script::redis_api::{add_version, sha1_hex};
 
 /// Compiled scripts per worker. A new interpreter replaces one that has as many.
 const COMPILED_MAX: usize = 2048;

@@ -1,19 +1,19 @@
 //! SCRIPT: DEBUG, EXISTS, LOAD, KILL and FLUSH.
 
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::{Cx, WorkerState};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ALLOW_BUSY, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::{AuditRule, GatewayRule, NodeMerge};
-use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::command::scripting::eval::with_cache;
-use crate::command::scripting::interpreter_cache::{ScriptCache, parse_digest};
-use crate::command::scripting::run_control;
-use crate::hub::Hub;
-use crate::hub::scripting::running::ScriptKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::admin::introspect::help_row;
+use crate::core::context::{Cx, WorkerState};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ALLOW_BUSY, NOSCRIPT, STALE};
+use crate::core::spec::rules::{AuditRule, GatewayRule, NodeMerge};
+use crate::core::spec::{CommandGroup, Spec, category};
+use crate::scripting::eval::with_cache;
+use crate::scripting::interpreter_cache::{ScriptCache, parse_digest};
+use crate::scripting::run_control;
+use larder_hub::Hub;
+use larder_hub::scripting::running::ScriptKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// SCRIPT and its subcommands.
 pub const COMMANDS: &[Spec] = &[Spec::container("script", SUBCOMMANDS)

@@ -1,6 +1,6 @@
 //! Shard locks and time limits of a running script.
 //!
-//! A script starts in place, with its shards locked, and with the [turn](crate::hub::scripting::turn) unless it is
+//! A script starts in place, with its shards locked, and with the [turn](larder_hub::scripting::turn) unless it is
 //! read-only. After 1 ms it reserves its shards instead, and locks them only while one of its commands runs. After
 //! 5 ms a script that has not written restarts on the thread for long scripts, so that it does not block a worker.
 //! There every script has the turn. One that cannot restart keeps its thread. After `busy-reply-threshold` another
@@ -30,17 +30,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::slot::Slot;
-use crate::cluster::routing::SlotRouter;
-use crate::command::core::context::Cx;
-use crate::command::core::session::RunMode;
-use crate::command::dispatch::{locks, run};
-use crate::hub::scripting::running::{RunningScript, ScriptKind};
-use crate::hub::scripting::turn::Turn;
-use crate::hub::shutdown_signal::ShutdownMode;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::shard_set::ShardSet;
+use crate::core::context::Cx;
+use crate::core::session::RunMode;
+use crate::dispatch::{locks, run};
+use larder_base::slot::Slot;
+use larder_cluster::routing::SlotRouter;
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+use larder_hub::scripting::running::{RunningScript, ScriptKind};
+use larder_hub::scripting::turn::Turn;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::shard_set::ShardSet;
 
 /// Longest time that a script holds its shards' locks before it reserves the shards instead.
 const LOCK_HOLD_MAX_NS: u64 = 1_000_000;
@@ -56,7 +56,7 @@ const CHECK_INTERVAL_MAX_NS: u64 = 50_000_000;
 const SHUTDOWN_GRACE_NS: u64 = 1_000_000_000;
 /// Pause between two attempts to lock a reserved shard.
 const LOCK_RETRY_DELAY: Duration = Duration::from_micros(100);
-/// Time between two calls of [`WorkerState::release_clients`](crate::command::core::context::WorkerState).
+/// Time between two calls of [`WorkerState::release_clients`](crate::core::context::WorkerState).
 const RELEASE_INTERVAL_NS: u64 = 100_000_000;
 
 /// Why a script stops early.

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::config::Config;
-use crate::config::params::PARAMS;
-use crate::config::redis::Dialect;
+use crate::Config;
+use crate::params::PARAMS;
+use crate::redis::Dialect;
 
 /// Redis's default of `save`, as pairs of seconds and changes.
 const REDIS_SAVE_POINTS: [(u64, u64); 3] = [(3600, 1), (300, 100), (60, 10_000)];

@@ -17,7 +17,7 @@ mod version;
 
 use std::path::Path;
 
-use crate::config::sources::{Setting, Source};
+use crate::sources::{Setting, Source};
 
 /// The server for which the settings were written. It decides the defaults for the network and the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 //!
 //! A name with a final `*` stands for all names with this beginning. A test compares the lists with both servers.
 
-use crate::base::limits::DATABASES_MAX;
-use crate::config::param;
+use crate::param;
+use larder_base::limits::DATABASES_MAX;
 
 /// Parameters that tune what Larder does not have, or does in another way. No client and no operator notices their
 /// absence. A parameter for TLS or for privacy never belongs here.
@@ -292,7 +292,7 @@ fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
 #[cfg(test)]
 mod tests {
     use super::{Effect, effect};
-    use crate::config::params::PARAMS;
+    use crate::params::PARAMS;
 
     #[test]
     fn no_list_hides_a_parameter_of_larder() {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::error::SettingError;
-use crate::config::sources::{Setting, Source};
+use crate::error::SettingError;
+use crate::sources::{Setting, Source};
 
 /// The parameters for the password, each with the variables that stand for it.
 const HONOURED: [(&str, [&str; 2]); 2] = [

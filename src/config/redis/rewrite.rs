@@ -4,10 +4,10 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::config::error::SettingError;
-use crate::config::file;
-use crate::config::param::{self, Param};
-use crate::config::redis::parameters::{Effect, effect};
+use crate::error::SettingError;
+use crate::file;
+use crate::param::{self, Param};
+use crate::redis::parameters::{Effect, effect};
 
 /// The new lines of a parameter.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! The version of Redis that the server reports: the value of `redis-version`.
 
-use crate::base::version::RedisVersion;
-use crate::config::error::InvalidValue;
-use crate::config::param::ValueKind;
-use crate::config::types::Value;
+use crate::error::InvalidValue;
+use crate::param::ValueKind;
+use crate::types::Value;
+use larder_base::version::RedisVersion;
 
 impl Value for RedisVersion {
     fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {

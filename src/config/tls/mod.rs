@@ -21,10 +21,10 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, Supported
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
-use crate::config::choices::{ClientAuth, TlsVersions};
-use crate::config::error::SettingError;
-use crate::config::tls::clients::ClientVerifier;
-use crate::config::{Config, file};
+use crate::choices::{ClientAuth, TlsVersions};
+use crate::error::SettingError;
+use crate::tls::clients::ClientVerifier;
+use crate::{Config, file};
 
 /// The clock of a certificate's issuer may be ahead by this much.
 const CLOCK_SKEW_SECONDS: u64 = 60;

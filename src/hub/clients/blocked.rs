@@ -2,7 +2,7 @@
 //! again.
 //!
 //! A thread that changes a key runs the commands waiting for it before its own reply leaves, in the order in which
-//! they were blocked ([`crate::command::dispatch::blocking`]). The blocked client's task only takes the result. A
+//! they were blocked (`command/dispatch/blocking.rs`). The blocked client's task only takes the result. A
 //! [`WaitState`] belongs to the thread that holds its lock.
 //!
 //! Lock order: state, then shard, then registry. The registry locks no state.
@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use ahash::RandomState;
 use dashmap::DashMap;
 
-use crate::base::lock::{Mutex, MutexGuard};
-use crate::hub::clients::{Client, signal};
-use crate::store::shard_set::ShardSet;
+use crate::clients::{Client, signal};
+use larder_base::lock::{Mutex, MutexGuard};
+use larder_store::shard_set::ShardSet;
 
 /// Conditions that a blocked client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::cell::OnceCell;
 
 use bytes::Bytes;
 
-use crate::base::num::IntegerText;
+use larder_base::num::IntegerText;
 
 /// Maximum length of an element's header: type, 20 digits and line end.
 const HEADER_MAX_BYTES: usize = 23;

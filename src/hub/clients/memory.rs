@@ -11,8 +11,8 @@
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::base::lock::Mutex;
-use crate::hub::clients::{Client, Clients, flag};
+use crate::clients::{Client, Clients, flag};
+use larder_base::lock::Mutex;
 
 /// Estimate for a subscription or a watched key, without its name.
 const ITEM_BYTES: usize = 200;

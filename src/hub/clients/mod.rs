@@ -28,13 +28,13 @@ use std::task::Waker;
 
 use bytes::Bytes;
 
-use crate::base::lock::Mutex;
-use crate::config::types;
-use crate::hub::clients::encoded_message::EncodedMessage;
-use crate::hub::clients::outbox::Outbox;
-pub use crate::hub::clients::outbox::{EnqueueOutcome, OutputBufferLimit};
-pub use crate::hub::clients::registry::{Clients, PauseKind};
-use crate::metrics::workers::Count;
+use crate::clients::encoded_message::EncodedMessage;
+use crate::clients::outbox::Outbox;
+pub use crate::clients::outbox::{EnqueueOutcome, OutputBufferLimit};
+pub use crate::clients::registry::{Clients, PauseKind};
+use larder_base::lock::Mutex;
+use larder_config::types;
+use larder_metrics::workers::Count;
 
 /// Bits of [`Client::flags`].
 pub mod flag {
@@ -168,11 +168,11 @@ pub struct Client {
     /// Number of commands queued by MULTI; -1 outside of it.
     pub queued_commands: AtomicI32,
     pub watched_keys: AtomicU32,
-    /// Number of subscriptions, indexed by [`SubscriptionKind`](crate::hub::pubsub::SubscriptionKind).
+    /// Number of subscriptions, indexed by [`SubscriptionKind`](crate::pubsub::SubscriptionKind).
     pub subscriptions: [AtomicU32; 3],
     /// Id of the client that receives its invalidations; 0 for itself.
     pub tracking_redirect: AtomicU64,
-    /// Id in [`crate::hub::tracking`]; 0 before tracking was first enabled.
+    /// Id in [`crate::tracking`]; 0 before tracking was first enabled.
     pub tracking_id: AtomicU32,
     /// Dense id of the last executed command, or [`NO_COMMAND`].
     pub last_command: AtomicU32,

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::base::limits::{OUTBOX_RETAINED_FRAMES, OUTBOX_WAKE_BYTES, OUTPUT_UNCOUNTED_BYTES};
-use crate::base::lock::Mutex;
-use crate::config::types;
+use larder_base::limits::{OUTBOX_RETAINED_FRAMES, OUTBOX_WAKE_BYTES, OUTPUT_UNCOUNTED_BYTES};
+use larder_base::lock::Mutex;
+use larder_config::types;
 
 /// An output buffer limit: exceeded above `hard_bytes`, or after `soft_ms` above `soft_bytes`. 0 disables a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,8 +138,8 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::{EnqueueOutcome, Outbox, OutputBufferLimit};
-    use crate::base::limits::OUTBOX_RETAINED_FRAMES;
     use bytes::Bytes;
+    use larder_base::limits::OUTBOX_RETAINED_FRAMES;
 
     const NO_LIMIT: OutputBufferLimit = OutputBufferLimit { hard_bytes: 0, soft_bytes: 0, soft_ms: 0 };
 

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use tokio::sync::Notify;
 
-use crate::base::lock::Mutex;
-use crate::hub::clients::blocked::BlockedClients;
-use crate::hub::clients::memory::ClientMemory;
-use crate::hub::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
+use crate::clients::blocked::BlockedClients;
+use crate::clients::memory::ClientMemory;
+use crate::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
+use larder_base::lock::Mutex;
 
 /// Commands that CLIENT PAUSE delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -253,7 +253,7 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::{Clients, PauseKind};
-    use crate::hub::clients::{NewClient, OutputBufferLimit, flag};
+    use crate::clients::{NewClient, OutputBufferLimit, flag};
     use bytes::Bytes;
 
     fn newcomer() -> NewClient {

@@ -10,8 +10,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use crate::base::lock::Mutex;
-use crate::hub::clients::Client;
+use crate::clients::Client;
+use larder_base::lock::Mutex;
 
 /// Clients of one worker that other threads have woken.
 #[derive(Default)]
@@ -56,9 +56,9 @@ impl WakeQueue {
 #[cfg(test)]
 mod tests {
     use super::WakeQueue;
-    use crate::config::types::OutputLimit;
-    use crate::hub::clients::{Client, PushOutcome, signal};
+    use crate::clients::{Client, PushOutcome, signal};
     use bytes::Bytes;
+    use larder_config::types::OutputLimit;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Context, Poll, Wake, Waker};

@@ -1,9 +1,9 @@
 //! Counters of the cluster and of the gateway, over all workers. Those that ordinary requests change are in
-//! [`WorkerStats`](crate::metrics::workers::WorkerStats) instead, so that workers do not write to the same memory.
+//! [`WorkerStats`](larder_metrics::workers::WorkerStats) instead, so that workers do not write to the same memory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::metrics::counters::counters;
+use larder_metrics::counters;
 
 counters! {
     /// Cluster counters since the start.

@@ -1,16 +1,16 @@
-//! The inputs of the [forecast](crate::cluster::forecast), as this process knows them.
+//! The inputs of the [forecast](larder_cluster::forecast), as this process knows them.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use rustix::fs::statvfs;
 
-use crate::cluster::forecast::{KeyCount, Obstacle, Situation, Step};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{Member, MembershipState, SlotTable};
-use crate::hub::Hub;
-use crate::hub::cluster::{NodeState, NodeStatus, node_memory};
-use crate::hub::persistence::Ending;
+use crate::Hub;
+use crate::cluster::{NodeState, NodeStatus, node_memory};
+use crate::mailboxes::persistence::Ending;
+use larder_cluster::forecast::{KeyCount, Obstacle, Situation, Step};
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{Member, MembershipState, SlotTable};
 
 const DRAIN_UNFINISHED: &str = "the drain has not finished, so the node keeps its keys and goes on; check the other nodes \
     and cluster-drain-timeout, or use UPGRADE FORCE";

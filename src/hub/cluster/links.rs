@@ -9,9 +9,9 @@ use std::task::Context;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::base::limits::HANDOFF_MAX;
-use crate::base::lock::Mutex;
-use crate::cluster::id::NodeId;
+use larder_base::limits::HANDOFF_MAX;
+use larder_base::lock::Mutex;
+use larder_cluster::id::NodeId;
 
 /// Encryption of one link. Any error ends the link.
 pub trait LinkCipher: Send {

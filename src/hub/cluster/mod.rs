@@ -1,6 +1,6 @@
 //! The cluster as commands and metrics see it: slot routing, node status, counters, and requests of operators.
 //!
-//! The tasks in [`crate::peer`] publish the status and execute the requests. Without cluster support all of it is
+//! The tasks in the crate `peer` publish the status and execute the requests. Without cluster support all of it is
 //! empty.
 
 pub mod counters;
@@ -8,6 +8,7 @@ mod forecast;
 pub mod links;
 pub mod outages;
 pub mod sentinel;
+pub mod settings;
 pub mod witnesses;
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,22 +18,22 @@ use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::base::limits::ADMIN_REQUESTS_MAX;
-use crate::base::lock::{Mutex, RwLock};
-use crate::base::slot::Slot;
-use crate::cluster::forecast::{Awaited, NodeMemory, NodeSize};
-use crate::cluster::id::{ClusterId, NodeId};
-use crate::cluster::routing::{RoutingView, SlotRouter};
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::settings::SettingChanges;
-use crate::cluster::slot_table::{ChangeError, MembershipState};
-use crate::hub::clients::{Client, signal};
-use crate::hub::cluster::counters::{ClusterCounters, GatewayCounters};
-use crate::hub::cluster::links::GatewayLinks;
-use crate::hub::cluster::outages::Outages;
-use crate::hub::cluster::witnesses::Witnesses;
-use crate::metrics::histogram::{Distribution, Histogram};
-use crate::store::keyspace::Keyspace;
+use crate::clients::{Client, signal};
+use crate::cluster::counters::{ClusterCounters, GatewayCounters};
+use crate::cluster::links::GatewayLinks;
+use crate::cluster::outages::Outages;
+use crate::cluster::witnesses::Witnesses;
+use larder_base::limits::ADMIN_REQUESTS_MAX;
+use larder_base::lock::{Mutex, RwLock};
+use larder_base::slot::Slot;
+use larder_cluster::forecast::{Awaited, NodeMemory, NodeSize};
+use larder_cluster::id::{ClusterId, NodeId};
+use larder_cluster::routing::{RoutingView, SlotRouter};
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::settings::SettingChanges;
+use larder_cluster::slot_table::{ChangeError, MembershipState};
+use larder_metrics::histogram::{Distribution, Histogram};
+use larder_store::keyspace::Keyspace;
 
 /// State of a node in its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use crate::base::lock::Mutex;
-use crate::cluster::id::NodeId;
+use larder_base::lock::Mutex;
+use larder_cluster::id::NodeId;
 
 /// An outage counts as ended when no request has failed for this long.
 const QUIET_MS: u64 = 1_000;

@@ -3,11 +3,11 @@
 //! All nodes name the same gateway, because they derive it from the slot table. Clients rely on that: some compare the
 //! answers of several Sentinels, and some leave a dead master only when another Sentinel announces it.
 
-use crate::base::lock::Mutex;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::hub::Hub;
-use crate::hub::clients::{Client, flag};
-use crate::hub::pubsub::PubSub;
+use crate::Hub;
+use crate::clients::{Client, flag};
+use crate::pubsub::PubSub;
+use larder_base::lock::Mutex;
+use larder_cluster::slot_table::{Member, SlotTable};
 
 const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 

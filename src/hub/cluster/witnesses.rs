@@ -1,4 +1,4 @@
-//! Questions of the gateway to the [witnesses](crate::cluster::slot_table::witnesses), and their statements.
+//! Questions of the gateway to the [witnesses](larder_cluster::slot_table::witnesses), and their statements.
 //!
 //! Questions are numbered. The control thread asks each member on behalf of all questions so far, so one statement
 //! serves many reads. A statement counts only for the questions that were put before the member was asked.
@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Notify, watch};
 
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::witnesses::Statement;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::witnesses::Statement;
 
 /// The members that a question is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

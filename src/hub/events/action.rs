@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::text::{counted, duration};
-use crate::hub::events::event::EventKind;
+use crate::events::event::EventKind;
+use larder_base::text::{counted, duration};
 
 /// The time over which actions are summed.
 const PERIOD_MS: u64 = 60_000;

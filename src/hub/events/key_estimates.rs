@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::slot::{ALL_SLOTS_COUNT, Slot};
-use crate::base::text::counted;
-use crate::cluster::forecast::KeyCount;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::SlotTable;
+use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
+use larder_base::text::counted;
+use larder_cluster::forecast::KeyCount;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::SlotTable;
 
 /// Consecutive slots with the same estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! Links between nodes that break or work again, from the difference between two slot tables.
 
-use crate::cluster::slot_table::links::BrokenLink;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::hub::events::event::{Event, EventKind};
+use crate::events::event::{Event, EventKind};
+use larder_cluster::slot_table::links::BrokenLink;
+use larder_cluster::slot_table::{Member, SlotTable};
 
 /// The events between two tables. `now_ms` is the Unix time.
 pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event> {

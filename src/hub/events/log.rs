@@ -4,17 +4,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
-use crate::base::lock::Mutex;
-use crate::base::text::{printable, size};
-use crate::base::version;
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::events::action::{Action, Cause, FloodLimit};
-use crate::hub::events::event::{Event, EventKind, merge};
-use crate::hub::events::key_estimates::KeyRun;
-use crate::hub::events::losses::LossRecord;
-use crate::hub::events::young_keys::{Change, YoungKeys};
-use crate::resp::args::Args;
+use crate::Hub;
+use crate::clients::Client;
+use crate::events::action::{Action, Cause, FloodLimit};
+use crate::events::event::{Event, EventKind, merge};
+use crate::events::key_estimates::KeyRun;
+use crate::events::losses::LossRecord;
+use crate::events::young_keys::{Change, YoungKeys};
+use larder_base::lock::Mutex;
+use larder_base::text::{printable, size};
+use larder_base::version;
+use larder_resp::args::Args;
 
 /// Names of parameters, users or tags in the details of one event.
 const NAMES_MAX: usize = 6;
@@ -166,7 +166,7 @@ impl Hub {
     }
 
     /// Records the begin and the end of the eviction of young keys. Takes the keys evicted since the last call.
-    pub(in crate::hub) fn record_evictions(&self, evicted: u64) {
+    pub(crate) fn record_evictions(&self, evicted: u64) {
         let databases = 0..self.config.load().databases as usize;
         let keys = || databases.map(|db| self.keyspace.entries_unless_busy(db)).sum();
         let change = self.events.young_keys.lock().update(evicted, self.monotonic_ms(), keys);

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::SlotTable;
-use crate::hub::events::event::Event;
-use crate::hub::events::key_estimates::KeyRun;
+use crate::events::event::Event;
+use crate::events::key_estimates::KeyRun;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::SlotTable;
 
 /// The state that a node keeps over a restart, to report earlier losses and to count the keys of later ones. Its JSON
 /// form is a file.
@@ -57,8 +57,8 @@ impl LossWatch {
 #[cfg(test)]
 mod tests {
     use super::LossWatch;
-    use crate::cluster::slot_table::SlotTable;
-    use crate::cluster::slot_table::tests::{fail, lose, member, new_cluster, replicated};
+    use larder_cluster::slot_table::SlotTable;
+    use larder_cluster::slot_table::examples::{fail, lose, member, new_cluster, replicated};
 
     #[test]
     fn only_used_slots_without_a_copy_are_lost() {

@@ -2,10 +2,10 @@
 //!
 //! A node may miss tables. So an id names the member and the version of its join, and not that of a table at hand.
 
-use crate::base::text::{counted, duration};
-use crate::cluster::forecast::SlotCounts;
-use crate::cluster::slot_table::{Absence, Member, MembershipState, SlotTable};
-use crate::hub::events::event::{Event, EventKind};
+use crate::events::event::{Event, EventKind};
+use larder_base::text::{counted, duration};
+use larder_cluster::forecast::SlotCounts;
+use larder_cluster::slot_table::{Absence, Member, MembershipState, SlotTable};
 
 /// The events between two tables. `now_ms` is the Unix time.
 pub fn changes(before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event> {
@@ -130,10 +130,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::changes;
-    use crate::cluster::slot_table::tests::{
+    use larder_cluster::slot_table::examples::{
         absent, commit, member, new_cluster, new_state, replicated, resumed, run_primaries,
     };
-    use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
+    use larder_cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
 
     /// Applies a change 3 s after the begin of all absences. Returns the texts, with `!` before a warning.
     fn tell(table: &mut SlotTable, change: impl FnOnce(&SlotTable) -> TableChange) -> String {

@@ -1,10 +1,10 @@
 //! Rebalances, from a sequence of slot tables.
 
-use crate::base::text::duration;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::SlotTable;
-use crate::hub::events::event::{Event, EventKind};
-use crate::hub::events::key_estimates::KeyEstimates;
+use crate::events::event::{Event, EventKind};
+use crate::events::key_estimates::KeyEstimates;
+use larder_base::text::duration;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::SlotTable;
 
 /// A rebalance in progress.
 struct Rebalance {
@@ -75,9 +75,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{KeyEstimates, SlotWatch};
-    use crate::cluster::forecast::KeyCount;
-    use crate::cluster::slot_table::tests::{commit, member, new_cluster, settle};
-    use crate::cluster::slot_table::{SlotTable, TableChange};
+    use larder_cluster::forecast::KeyCount;
+    use larder_cluster::slot_table::examples::{commit, member, new_cluster, settle};
+    use larder_cluster::slot_table::{SlotTable, TableChange};
 
     #[test]
     fn a_rebalance_has_a_begin_and_an_end() {

@@ -3,7 +3,7 @@
 //! Keys carry no time of their write. But in a full cache, the mean stay of a key is the number of keys divided by the
 //! evictions per second.
 
-use crate::base::text::{count, counted, duration};
+use larder_base::text::{count, counted, duration};
 
 /// Keys count as young if, on average, they are evicted sooner than this after their write.
 const YOUNG_MS: u64 = 60_000;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::text::{count, counted, size};
-use crate::hub::Hub;
-use crate::hub::overview::model::{Advice, CurvePoint, Load, PrefixRow, Series, SuggestedRule};
-use crate::store::curve::forecast::{FACTORS, LIMIT_MIN_BYTES, Obstacle, PRESENT, Prediction};
+use crate::Hub;
+use crate::overview::model::{Advice, CurvePoint, Load, PrefixRow, Series, SuggestedRule};
+use larder_base::text::{count, counted, size};
+use larder_store::curve::forecast::{FACTORS, LIMIT_MIN_BYTES, Obstacle, PRESENT, Prediction};
 
 /// A smaller difference of hit ratios would be shown as 0.0 points.
 const DIFFERENCE_MIN: f64 = 0.0005;
@@ -226,8 +226,8 @@ fn suggest_rule(row: &PrefixRow, names_database: bool) -> Option<SuggestedRule> 
 #[cfg(test)]
 mod tests {
     use super::{NodeCurve, advise};
-    use crate::hub::overview::model::PrefixRow;
-    use crate::store::curve::forecast::{Obstacle, Prediction};
+    use crate::overview::model::PrefixRow;
+    use larder_store::curve::forecast::{Obstacle, Prediction};
 
     fn node(hit_ratios: [f64; 7], reads_per_second: f64) -> NodeCurve {
         let prediction = Ok(Prediction { hit_ratios, reads_per_second, is_rough: false });

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::text::{counted, duration, printable};
-use crate::cluster::slot_table::SlotTable;
-use crate::config::Config;
-use crate::config::params::PARAMS;
-use crate::config::tls::EXPIRY_WARNING_MS;
-use crate::hub::Hub;
-use crate::hub::events::{Event, EventKind};
-use crate::hub::overview::model::Check;
+use crate::Hub;
+use crate::events::{Event, EventKind};
+use crate::overview::model::Check;
+use larder_base::text::{counted, duration, printable};
+use larder_cluster::slot_table::SlotTable;
+use larder_config::Config;
+use larder_config::params::PARAMS;
+use larder_config::tls::EXPIRY_WARNING_MS;
 
 /// Nodes, zones or parameters that a finding names in one list. It counts the others.
 const LISTED_MAX: usize = 3;
@@ -244,12 +244,12 @@ fn check_zones(table: &SlotTable) -> Option<Check> {
 #[cfg(test)]
 mod tests {
     use super::{Certificate, CheckedNode, Setup, Snapshot, check_losses, list, run, shared_settings};
-    use crate::base::limits::REPLICAS_MAX;
-    use crate::cluster::id::NodeProcess;
-    use crate::cluster::placement::NO_OWNER;
-    use crate::cluster::slot_table::{Member, SlotRange, SlotTable};
-    use crate::config::{Config, param};
-    use crate::hub::overview::model::Check;
+    use crate::overview::model::Check;
+    use larder_base::limits::REPLICAS_MAX;
+    use larder_cluster::id::NodeProcess;
+    use larder_cluster::placement::NO_OWNER;
+    use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
+    use larder_config::{Config, param};
 
     const DAY_MS: u64 = 86_400_000;
     const NOW_MS: u64 = 1000 * DAY_MS;

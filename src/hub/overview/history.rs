@@ -2,10 +2,10 @@
 //!
 //! Steps begin at multiples of their duration in Unix time, so the steps of all nodes can be added.
 
-use crate::hub::Hub;
-use crate::hub::overview::model::{Load, Series};
-use crate::metrics::histogram::Distribution;
-use crate::metrics::workers::Totals;
+use crate::Hub;
+use crate::overview::model::{Load, Series};
+use larder_metrics::histogram::Distribution;
+use larder_metrics::workers::Totals;
 
 /// The duration and the number of the steps of a series.
 #[derive(Clone, Copy, Debug)]
@@ -212,7 +212,7 @@ impl Series {
 #[cfg(test)]
 mod tests {
     use super::{Counters, RECENT, Recorder};
-    use crate::hub::overview::model::Series;
+    use crate::overview::model::Series;
 
     fn after(requests: u64) -> Counters {
         Counters { counts: [requests, 0, 0, 0, 0], used_bytes: 9, ..Counters::default() }

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::rng::Rng;
-use crate::base::text::printable;
-use crate::hub::Hub;
-use crate::hub::overview::advice::NodeCurve;
-use crate::hub::overview::model::{HotKey, LargeKey, PrefixRow};
-use crate::hub::stats::top::Name;
-use crate::hub::stats::usage::prefix_of;
-use crate::store::index::census::SampledEntry;
+use crate::Hub;
+use crate::overview::advice::NodeCurve;
+use crate::overview::model::{HotKey, LargeKey, PrefixRow};
+use crate::stats::top::Name;
+use crate::stats::usage::prefix_of;
+use larder_base::rng::Rng;
+use larder_base::text::printable;
+use larder_store::index::census::SampledEntry;
 
 /// Rows of a list of keys, commands or clients, for one node and for all.
 pub const ROWS_MAX: usize = 10;

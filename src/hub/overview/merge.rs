@@ -4,19 +4,19 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::forecast::Obstacle;
-use crate::cluster::health::{Health, Verdict};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::SlotTable;
-use crate::hub::events;
-use crate::hub::overview::advice::{advise, describe_use};
-use crate::hub::overview::checks::{self, CheckedNode};
-use crate::hub::overview::history::{HOUR, RECENT};
-use crate::hub::overview::keys::{ROWS_MAX, main_prefixes};
-use crate::hub::overview::model::{Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series};
-use crate::hub::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
-use crate::hub::overview::report::Report;
-use crate::hub::overview::waits;
+use crate::events;
+use crate::overview::advice::{advise, describe_use};
+use crate::overview::checks::{self, CheckedNode};
+use crate::overview::history::{HOUR, RECENT};
+use crate::overview::keys::{ROWS_MAX, main_prefixes};
+use crate::overview::model::{Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series};
+use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
+use crate::overview::report::Report;
+use crate::overview::waits;
+use larder_cluster::forecast::Obstacle;
+use larder_cluster::health::{Health, Verdict};
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::SlotTable;
 
 /// Processes that have ended or do not answer, whose last report is kept for its history and events.
 const FORMER_REPORTS_MAX: usize = 32;

@@ -2,12 +2,12 @@
 //!
 //! The JSON form has the names of these fields. Times that end in `_ms` are Unix times, unless a field says otherwise.
 //! Names of keys, prefixes and clients come from users: a viewer must treat them as text, never as markup. They are
-//! printable already, see [`printable`](crate::base::text::printable).
+//! printable already, see [`printable`](larder_base::text::printable).
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::health::Verdict;
-use crate::hub::events::Event;
+use crate::events::Event;
+use larder_cluster::health::Verdict;
 
 /// Everything that a viewer shows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

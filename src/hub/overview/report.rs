@@ -5,20 +5,20 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::text::printable;
-use crate::base::version;
-use crate::cluster::forecast::Awaited;
-use crate::cluster::health::Health;
-use crate::cluster::id::NodeId;
-use crate::hub::Hub;
-use crate::hub::clients::flag;
-use crate::hub::cluster::NodeState;
-use crate::hub::events::Event;
-use crate::hub::overview::checks::Setup;
-use crate::hub::overview::history::History;
-use crate::hub::overview::keys::{KeyUsage, ROWS_MAX};
-use crate::hub::overview::model::{BusyClient, Condition, Load, Series, SlowCommand, WaitRow};
-use crate::hub::overview::waits;
+use crate::Hub;
+use crate::clients::flag;
+use crate::cluster::NodeState;
+use crate::events::Event;
+use crate::overview::checks::Setup;
+use crate::overview::history::History;
+use crate::overview::keys::{KeyUsage, ROWS_MAX};
+use crate::overview::model::{BusyClient, Condition, Load, Series, SlowCommand, WaitRow};
+use crate::overview::waits;
+use larder_base::text::printable;
+use larder_base::version;
+use larder_cluster::forecast::Awaited;
+use larder_cluster::health::Health;
+use larder_cluster::id::NodeId;
 
 /// The rates of clients are those since the previous report, unless that is older than this. Then they are those since
 /// the clients have connected.

@@ -11,13 +11,13 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 
-use crate::cluster::health::Health;
-use crate::cluster::slot_table::TableVersion;
-use crate::hub::Hub;
-use crate::hub::overview::model::Overview;
-use crate::hub::overview::on_demand::OnDemand;
-use crate::hub::overview::report::Report;
-use crate::hub::persistence::Restriction;
+use crate::Hub;
+use crate::mailboxes::persistence::Restriction;
+use crate::overview::model::Overview;
+use crate::overview::on_demand::OnDemand;
+use crate::overview::report::Report;
+use larder_cluster::health::Health;
+use larder_cluster::slot_table::TableVersion;
 
 /// Time for which a result is reused. It is less than a second, so a viewer that asks each second always gets a new one.
 const FRESH_NS: u64 = 900_000_000;

@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::base::text::{count, counted, duration, printable};
-use crate::hub::Hub;
-use crate::hub::key_shapes::STOPPED_SHAPES_MAX;
-use crate::hub::overview::advice::rule_prefix;
-use crate::hub::overview::keys::ROWS_MAX;
-use crate::hub::overview::model::{Advice, SuggestedRule, WaitRow};
+use crate::Hub;
+use crate::cache::key_shapes::STOPPED_SHAPES_MAX;
+use crate::overview::advice::rule_prefix;
+use crate::overview::keys::ROWS_MAX;
+use crate::overview::model::{Advice, SuggestedRule, WaitRow};
+use larder_base::text::{count, counted, duration, printable};
 
 /// Prefixes that the advice describes.
 const DESCRIBED_ROWS_MAX: usize = 5;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use dashmap::DashSet;
 
-use crate::base::lock::RwLock;
-use crate::hub::clients::Client;
+use crate::clients::Client;
+use larder_base::lock::RwLock;
 
 /// The subscribers of one channel or pattern.
 pub struct SubscriberSet {

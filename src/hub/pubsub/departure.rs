@@ -5,7 +5,7 @@
 use std::sync::atomic::{Ordering, fence};
 
 use super::{PubSub, SubscriptionKind};
-use crate::hub::clients::{Client, Clients, flag, signal};
+use crate::clients::{Client, Clients, flag, signal};
 
 impl PubSub {
     /// Whether this node no longer exchanges messages with its cluster.

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use crate::base::limits::{PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES};
-use crate::base::lock::Mutex;
-use crate::metrics::counters::counters;
+use larder_base::limits::{PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES};
+use larder_base::lock::Mutex;
+use larder_metrics::counters;
 
 /// Header of a record: the lengths of channel and message, 4 bytes each.
 const RECORD_HEADER_BYTES: usize = 8;
@@ -269,8 +269,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::{Batch, ForwardQueues, RECORD_HEADER_BYTES, Records, Scope};
-    use crate::base::limits::{PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES};
-    use crate::base::rng::Rng;
+    use larder_base::limits::{PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES};
+    use larder_base::rng::Rng;
 
     /// Polls a future once; `None` if it is pending.
     fn now<T>(future: impl Future<Output = T>) -> Option<T> {

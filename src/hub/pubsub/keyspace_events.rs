@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use smallvec::SmallVec;
 
-use crate::base::limits::SHARDS_MAX;
-use crate::base::lock::{Condvar, Mutex, RwLock};
-use crate::config::choices::KeyspaceEvents;
-use crate::store::keyspace::Keyspace;
-use crate::store::keyspace::guard::ShardGuard;
-use crate::store::observe::events::{KeyEvent, ShardEvent};
-use crate::store::shard_set::ShardSet;
+use larder_base::limits::SHARDS_MAX;
+use larder_base::lock::{Condvar, Mutex, RwLock};
+use larder_config::choices::KeyspaceEvents;
+use larder_store::keyspace::Keyspace;
+use larder_store::keyspace::guard::ShardGuard;
+use larder_store::observe::events::{KeyEvent, ShardEvent};
+use larder_store::shard_set::ShardSet;
 
 /// Event classes of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::base::clock::Clock;
-use crate::base::num::IntegerText;
-use crate::config::choices::KeyspaceEvents;
-use crate::config::store::ConfigStore;
-use crate::hub::pubsub::PubSub;
-use crate::hub::pubsub::keyspace_events::{EventDispatcher, KeyspaceEvent};
-use crate::store::keyspace::Keyspace;
+use crate::pubsub::PubSub;
+use crate::pubsub::keyspace_events::{EventDispatcher, KeyspaceEvent};
+use larder_base::clock::Clock;
+use larder_base::num::IntegerText;
+use larder_config::choices::KeyspaceEvents;
+use larder_config::store::ConfigStore;
+use larder_store::keyspace::Keyspace;
 
 /// Creates the pub/sub service and connects it with the keyspace events.
 pub fn create_pubsub(

@@ -3,7 +3,7 @@
 //! A message is encoded once per protocol and matching pattern. It is queued to each subscriber under the lock of
 //! that channel alone. So a client gets no message after its unsubscription, and other channels are not delayed.
 //! The first few subscribers are woken directly, the others through their workers' queues
-//! ([`crate::hub::clients::wake_queue`]). The cost of a subscription does not depend on the number of subscribers.
+//! ([`crate::clients::wake_queue`]). The cost of a subscription does not depend on the number of subscribers.
 //!
 //! Locks here are leaves, except for that of a client's outbox, so messages may be delivered while a shard of the
 //! store is locked. The exception are subscriptions that enable keyspace events ([`PubSub::may_match_events`]). A
@@ -29,15 +29,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
-use crate::base::limits::WAKE_DIRECT_MAX;
-use crate::base::lock::Mutex;
-use crate::base::slot::{Slot, slot_of};
-use crate::config::types::OutputLimits;
-use crate::hub::clients::encoded_message::EncodedMessage;
-use crate::hub::clients::wake_queue::WakeQueue;
-use crate::hub::clients::{Client, OutputBufferLimit, PushOutcome};
-use crate::hub::pubsub::channels::{Channels, SubscriberSet, SubscriptionTable};
-use crate::hub::pubsub::forward::ForwardQueues;
+use crate::clients::encoded_message::EncodedMessage;
+use crate::clients::wake_queue::WakeQueue;
+use crate::clients::{Client, OutputBufferLimit, PushOutcome};
+use crate::pubsub::channels::{Channels, SubscriberSet, SubscriptionTable};
+use crate::pubsub::forward::ForwardQueues;
+use larder_base::limits::WAKE_DIRECT_MAX;
+use larder_base::lock::Mutex;
+use larder_base::slot::{Slot, slot_of};
+use larder_config::types::OutputLimits;
 use patterns::Patterns;
 
 /// Kind of a subscription. The number is the index into [`Client::subscriptions`].

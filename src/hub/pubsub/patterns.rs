@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use smallvec::{Array, SmallVec};
 
-use crate::base::glob;
-use crate::base::lock::RwLock;
-use crate::hub::pubsub::channels::{SubscriberSet, SubscriptionTable};
+use crate::pubsub::channels::{SubscriberSet, SubscriptionTable};
+use larder_base::glob;
+use larder_base::lock::RwLock;
 
 /// Patterns with their subscribers.
 #[derive(Default)]

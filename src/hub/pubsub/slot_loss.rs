@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{PubSub, SubscriptionKind};
-use crate::config::types::OutputLimits;
-use crate::hub::clients::encoded_message::EncodedMessage;
-use crate::hub::clients::{Client, OutputBufferLimit, PushOutcome, flag};
+use crate::clients::encoded_message::EncodedMessage;
+use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
+use larder_config::types::OutputLimits;
 
 impl PubSub {
     /// Ends these clients' subscriptions to a shard channel whose slot has left this node. Returns their number.
@@ -45,10 +45,10 @@ impl PubSub {
 mod tests {
     use std::sync::Arc;
 
-    use crate::base::slot::{Slot, slot_of};
-    use crate::config::types::OutputLimits;
-    use crate::hub::clients::{Client, flag};
-    use crate::hub::pubsub::{PubSub, SubscriptionKind};
+    use crate::clients::{Client, flag};
+    use crate::pubsub::{PubSub, SubscriptionKind};
+    use larder_base::slot::{Slot, slot_of};
+    use larder_config::types::OutputLimits;
 
     fn pushed(client: &Client) -> String {
         let mut text = String::new();

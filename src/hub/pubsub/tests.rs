@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert_eq, prop_oneof, proptest};
 
 use super::{PubSub, SubscriptionKind, patterns};
-use crate::base::glob;
-use crate::base::limits::OUTPUT_UNCOUNTED_BYTES;
-use crate::base::slot::slot_of;
-use crate::config::types::{OutputLimit, OutputLimits};
-use crate::hub::clients::{Client, Clients, NewClient, flag};
+use crate::clients::{Client, Clients, NewClient, flag};
+use larder_base::glob;
+use larder_base::limits::OUTPUT_UNCOUNTED_BYTES;
+use larder_base::slot::slot_of;
+use larder_config::types::{OutputLimit, OutputLimits};
 
 const NO_LIMITS: OutputLimits = {
     const NONE: OutputLimit = OutputLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 };

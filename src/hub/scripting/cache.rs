@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-use crate::base::lock::Mutex;
+use larder_base::lock::Mutex;
 
 /// Maximum number of scripts seen only by EVAL, as in Redis.
 pub const EVAL_SCRIPTS_MAX: usize = 500;

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use ahash::RandomState;
 use serde::{Deserialize, Serialize};
 
-use crate::base::limits::LIBRARIES_MAX_BYTES;
-use crate::base::lock::Mutex;
-use crate::script::functions::flags::ScriptFlags;
+use larder_base::limits::LIBRARIES_MAX_BYTES;
+use larder_base::lock::Mutex;
+use larder_script::functions::flags::ScriptFlags;
 
 /// Estimated memory of a library or function without its texts.
 const ENTRY_BYTES: usize = 128;
@@ -319,7 +319,7 @@ impl FunctionLibraries {
 #[cfg(test)]
 mod tests {
     use super::{Function, FunctionLibraries, LIBRARIES_MAX_BYTES, Library, LibraryError, RestorePolicy};
-    use crate::script::functions::flags::ScriptFlags;
+    use larder_script::functions::flags::ScriptFlags;
 
     fn library(functions: &FunctionLibraries, name: &str, names: &[&str]) -> Library {
         let make = |name: &&str| Function {

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use crate::base::limits::OFFLOADED_SCRIPTS_MAX;
-use crate::base::lock::Mutex;
-use crate::hub::clients::blocked::Waiter;
-use crate::resp::error::Error;
-use crate::store::key::ShardMap;
-use crate::store::keyspace::Keyspace;
-use crate::store::shard_set::{AtomicShardSet, ShardSet};
+use crate::clients::blocked::Waiter;
+use larder_base::limits::OFFLOADED_SCRIPTS_MAX;
+use larder_base::lock::Mutex;
+use larder_resp::error::Error;
+use larder_store::key::ShardMap;
+use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::{AtomicShardSet, ShardSet};
 
 /// Kind of a script; it decides between SCRIPT KILL and FUNCTION KILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -246,11 +246,11 @@ fn busy_error_for(kind: ScriptKind) -> Error {
 #[cfg(test)]
 mod tests {
     use super::{RunningScript, RunningScripts, ScriptKind};
-    use crate::resp::error::Error;
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
-    use crate::store::shard_set::ShardSet;
+    use larder_resp::error::Error;
+    use larder_store::eviction::policy::Policy;
+    use larder_store::key::ShardMap;
+    use larder_store::keyspace::Keyspace;
+    use larder_store::shard_set::ShardSet;
 
     fn run(kind: ScriptKind, started_ns: u64) -> std::sync::Arc<RunningScript> {
         RunningScript::new(kind, "name".to_owned(), Vec::new(), started_ns)

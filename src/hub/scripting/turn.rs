@@ -9,8 +9,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::base::lock::{Mutex, MutexGuard};
-use crate::hub::Hub;
+use crate::Hub;
+use larder_base::lock::{Mutex, MutexGuard};
 
 /// Longest time for which a thread waits for the turn. The holder may be within one slow command, and so cannot tell
 /// that it runs for long.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use tokio::sync::oneshot;
 
-use crate::hub::clients::Clients;
+use crate::clients::Clients;
 
 /// The admitted connections, oldest first.
 pub struct Admission {

@@ -7,8 +7,8 @@ use std::fmt;
 
 use tracing::{info, warn};
 
-use crate::base::lock::Mutex;
-use crate::hub::clients::Client;
+use crate::clients::Client;
+use larder_base::lock::Mutex;
 
 /// Target of the lines with `audit-log`. `loglevel` does not apply to it.
 pub const LOG_TARGET: &str = "audit";

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::lock::{Mutex, MutexGuard};
+use larder_base::lock::{Mutex, MutexGuard};
 
 /// Equal denials within this time share an entry, as in Redis.
 const GROUPING_MS: u64 = 60_000;

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use crate::config::Config;
-use crate::config::choices::ClientAuth;
-use crate::hub::Hub;
+use crate::Hub;
+use larder_config::Config;
+use larder_config::choices::ClientAuth;
 
 /// The origin of a TCP connection to any port of this server.
 #[derive(Clone, Copy, Debug)]

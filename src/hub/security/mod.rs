@@ -20,8 +20,8 @@ pub mod users;
 
 use std::sync::Arc;
 
-use crate::base::lock::RwLock;
-use crate::config::tls::{Expiry, TlsConfigs};
+use larder_base::lock::RwLock;
+use larder_config::tls::{Expiry, TlsConfigs};
 
 /// Users, certificates and logs.
 #[derive(Default)]

@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 
 use ring::digest::{SHA256, digest};
 
-use crate::base::glob;
+use larder_base::glob;
 
 /// The user of a connection that has not named one.
 pub const DEFAULT_USER: &str = "default";

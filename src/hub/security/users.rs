@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::lock::{Mutex, RwLock};
-use crate::cluster::slot_table::TableVersion;
-use crate::hub::clients::{Client, Clients, flag};
-use crate::hub::security::user::{Credential, DEFAULT_USER, User};
+use crate::clients::{Client, Clients, flag};
+use crate::security::user::{Credential, DEFAULT_USER, User};
+use larder_base::lock::{Mutex, RwLock};
+use larder_cluster::slot_table::TableVersion;
 
 /// Users by name.
 pub type UserMap = BTreeMap<String, Arc<User>>;

@@ -2,9 +2,9 @@
 //!
 //! The counters themselves only grow, as Prometheus requires, and only their workers write them.
 
-use crate::base::lock::Mutex;
-use crate::metrics::workers::Totals;
-use crate::store::memory::stats::RemovalStats;
+use larder_base::lock::Mutex;
+use larder_metrics::workers::Totals;
+use larder_store::memory::stats::RemovalStats;
 
 /// The counters at the last CONFIG RESETSTAT.
 #[derive(Debug, Default)]

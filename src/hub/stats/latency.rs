@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::lock::Mutex;
+use larder_base::lock::Mutex;
 
 /// Maximum number of samples per event.
 pub const SAMPLES_MAX: usize = 160;

@@ -17,10 +17,10 @@ use std::iter::repeat_with;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 
-use crate::base::limits::REPLACED_THREADS_MAX;
-use crate::base::lock::Mutex;
-use crate::metrics::workers::WorkerStats;
-use crate::store::curve::forecast::ReadTotals;
+use larder_base::limits::REPLACED_THREADS_MAX;
+use larder_base::lock::Mutex;
+use larder_metrics::workers::WorkerStats;
+use larder_store::curve::forecast::ReadTotals;
 
 /// All statistics of the server.
 pub struct Stats {
@@ -113,7 +113,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::Stats;
-    use crate::base::limits::REPLACED_THREADS_MAX;
+    use larder_base::limits::REPLACED_THREADS_MAX;
 
     #[test]
     fn counters_of_replaced_threads_have_one_writer_and_keep_their_counts() {

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::lock::Mutex;
+use larder_base::lock::Mutex;
 
 const SAMPLES: usize = 16;
 /// Minimum interval of samples.

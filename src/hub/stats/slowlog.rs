@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::lock::Mutex;
+use larder_base::lock::Mutex;
 
 /// Maximum number of arguments of an entry. The last one then tells how many were omitted.
 pub const ARGS_MAX: usize = 32;

@@ -8,10 +8,10 @@
 
 use std::cell::Cell;
 
-use crate::base::lock::Mutex;
-use crate::base::rng::Rng;
-use crate::hub::stats::top::{Counted, Name, TopNames};
-use crate::store::key::{Key, ShardMap};
+use crate::stats::top::{Counted, Name, TopNames};
+use larder_base::lock::Mutex;
+use larder_base::rng::Rng;
+use larder_store::key::{Key, ShardMap};
 
 /// Largest mean number of requests for each sample.
 const INTERVAL_MAX: u64 = 256;

@@ -14,11 +14,11 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::redirect_target;
-use crate::base::num::IntegerText;
-use crate::config::types::OutputLimits;
-use crate::hub::clients::{Client, Clients, OutputBufferLimit, flag};
-use crate::hub::security::users::Users;
-use crate::resp::reply::Reply;
+use crate::clients::{Client, Clients, OutputBufferLimit, flag};
+use crate::security::users::Users;
+use larder_base::num::IntegerText;
+use larder_config::types::OutputLimits;
+use larder_resp::reply::Reply;
 
 /// Maximum number of keys in one message after a slot loss.
 const KEYS_PER_MESSAGE: usize = 256;

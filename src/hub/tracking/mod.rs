@@ -5,7 +5,7 @@
 //! broadcasting mode, a client gets all changes under its prefixes. After a command, its thread collects the
 //! changed keys under the shard locks ([`Tracking::collect`]), which removes them from the table. It sends the
 //! invalidations after the locks are released ([`Tracking::send_invalidations`]). Changes without a command, such
-//! as expiry, eviction and slot migration, wait in the store ([`crate::store::observe::invalidation`]) for the
+//! as expiry, eviction and slot migration, wait in the store ([`larder_store::observe::invalidation`]) for the
 //! next command or a worker's periodic maintenance.
 //!
 //! No invalidation is missed. A read is recorded under its shard's lock, after the read. A later change is noted
@@ -42,20 +42,20 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use ahash::RandomState;
 
-use crate::base::lock::{Mutex, RwLock};
-use crate::hub::clients::{Client, Clients, flag};
-use crate::hub::tracking::invalidation::{Broadcast, InvalidationSender};
-use crate::hub::tracking::other_nodes::Feeds;
-use crate::metrics::exporter::TrackingSample;
-use crate::store::key::Key;
-use crate::store::keyspace::Keyspace;
-use crate::store::observe::invalidation::{ModifiedKey, ModifiedKeys};
-use crate::store::shard::Shard;
+use crate::clients::{Client, Clients, flag};
+use crate::tracking::invalidation::{Broadcast, InvalidationSender};
+use crate::tracking::other_nodes::Feeds;
+use larder_base::lock::{Mutex, RwLock};
+use larder_metrics::exporter::TrackingSample;
+use larder_store::key::Key;
+use larder_store::keyspace::Keyspace;
+use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
+use larder_store::shard::Shard;
 use prefixes::Prefixes;
 use table::{CountDelta, EntryChunk, RemovedKey, TrackingTable};
 
-pub use crate::hub::tracking::invalidation::DeliveryContext;
-pub use crate::hub::tracking::slot_loss::SlotLoss;
+pub use crate::tracking::invalidation::DeliveryContext;
+pub use crate::tracking::slot_loss::SlotLoss;
 
 /// Minimum number of keys that one command removes from a table over its limit; more than most commands read.
 const EVICTED_PER_COMMAND: usize = 64;

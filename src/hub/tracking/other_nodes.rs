@@ -16,11 +16,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 use super::{PendingInvalidations, Tracking};
-use crate::base::lock::RwLock;
-use crate::hub::clients::flag;
-use crate::hub::tracking::invalidation::{DeliveryContext, InvalidationSender};
-use crate::store::keyspace::Keyspace;
-use crate::store::observe::invalidation::{ModifiedKey, ModifiedKeys};
+use crate::clients::flag;
+use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
+use larder_base::lock::RwLock;
+use larder_store::keyspace::Keyspace;
+use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
 
 /// Keys whose invalidations a feed receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

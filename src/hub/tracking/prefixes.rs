@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::hub::clients::Client;
+use crate::clients::Client;
 
 /// Prefixes with the clients that track them.
 #[derive(Debug, Default)]
@@ -82,8 +82,8 @@ impl Prefixes {
 #[cfg(test)]
 mod tests {
     use super::Prefixes;
-    use crate::base::rng::Rng;
-    use crate::hub::clients::{Client, flag};
+    use crate::clients::{Client, flag};
+    use larder_base::rng::Rng;
 
     fn found(prefixes: &Prefixes, key: &[u8]) -> Vec<Vec<u8>> {
         let mut found = Vec::new();
@@ -138,8 +138,8 @@ mod tests {
 
     #[test]
     fn a_prefix_is_removed_with_its_last_client() {
-        let clients = crate::hub::clients::Clients::new();
-        let new = || crate::hub::clients::NewClient {
+        let clients = crate::clients::Clients::new();
+        let new = || crate::clients::NewClient {
             peer: String::new(),
             local: String::new(),
             unix: false,

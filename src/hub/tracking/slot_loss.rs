@@ -10,9 +10,9 @@ use std::sync::Arc;
 use ahash::RandomState;
 
 use super::Tracking;
-use crate::base::slot::Slot;
-use crate::hub::clients::{Client, flag};
-use crate::hub::tracking::invalidation::{DeliveryContext, InvalidationSender};
+use crate::clients::{Client, flag};
+use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
+use larder_base::slot::Slot;
 
 /// Maximum number of lost keys that a client gets one by one; beyond it, all its keys are invalidated.
 pub const LOST_KEYS_MAX: usize = 10_000;

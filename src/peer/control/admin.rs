@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::cluster::slot_table::settings::SettingChanges;
-use crate::cluster::slot_table::{ChangeError, TableChange};
-use crate::hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
-use crate::peer::control::{databases, departure, recovery};
-use crate::peer::node::Node;
-use crate::peer::table_client::SubmitError;
+use crate::control::{databases, departure, recovery};
+use crate::node::Node;
+use crate::table_client::SubmitError;
+use larder_cluster::slot_table::settings::SettingChanges;
+use larder_cluster::slot_table::{ChangeError, TableChange};
+use larder_hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
 
 /// Performs each request in a task of its own, as a drain takes long and can be cancelled.
 pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingAdminRequest>) {

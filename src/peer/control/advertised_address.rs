@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::base::limits::{
+use crate::gossip::seeds::{self, Resolver, Seed};
+use crate::node::Node;
+use crate::tick;
+use crate::transport::net::Net;
+use larder_base::limits::{
     ADVERTISED_ADDRESS_CHECK_MS, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START_MS, SEEDS_BACKOFF_MS,
 };
-use crate::peer::gossip::seeds::{self, Resolver, Seed};
-use crate::peer::node::Node;
-use crate::peer::tick;
-use crate::peer::transport::net::Net;
 
 /// Reserved for documentation (RFC 5737), so no host has it. Its route is the default route.
 const PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
@@ -86,8 +86,8 @@ fn changed_address(
 #[cfg(test)]
 mod tests {
     use super::{PROBE_ADDRESS, changed_address, detect};
-    use crate::peer::gossip::seeds::{ResolveError, Resolver, Seed};
-    use crate::peer::transport::net::{BoxFuture, Net, PeerListener, PeerStream};
+    use crate::gossip::seeds::{ResolveError, Resolver, Seed};
+    use crate::transport::net::{BoxFuture, Net, PeerListener, PeerStream};
     use std::io;
     use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Cluster bootstrap: performs the actions of [`crate::cluster::bootstrap`] until this node has the slot
+//! Cluster bootstrap: performs the actions of [`larder_cluster::bootstrap`] until this node has the slot
 //! table of a cluster.
 //!
 //! With a data directory, a promise is on disk before it is sent.
@@ -12,22 +12,22 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::base::rng::Rng;
-use crate::base::text::counted;
-use crate::cluster::bootstrap::{
+use crate::control::bootstrap_files::{self, BootstrapFileError};
+use crate::gossip::metadata::PeerMetadata;
+use crate::gossip::seeds::Seeds;
+use crate::node::Node;
+use crate::rpc::message::RpcRequest;
+use crate::table_client::SubmitError;
+use crate::transport::frame::PeerHello;
+use larder_base::rng::Rng;
+use larder_base::text::counted;
+use larder_cluster::bootstrap::{
     self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY_MS,
     MISSING_NODES_TIMEOUT_MS, RETRY_MS, SenderIdentity, find_cluster,
 };
-use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
-use crate::cluster::slot_table::{ChangeError, ClientAddress, Member, TableChange, TableVersion};
-use crate::peer::control::bootstrap_files::{self, BootstrapFileError};
-use crate::peer::gossip::metadata::PeerMetadata;
-use crate::peer::gossip::seeds::Seeds;
-use crate::peer::node::Node;
-use crate::peer::raft::ConsensusError;
-use crate::peer::rpc::message::RpcRequest;
-use crate::peer::table_client::SubmitError;
-use crate::peer::transport::frame::PeerHello;
+use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder_cluster::slot_table::{ChangeError, ClientAddress, Member, TableChange, TableVersion};
+use larder_raft::ConsensusError;
 
 /// Period of the bootstrap's ticks.
 const TICK_MS: u64 = 100;
@@ -320,7 +320,7 @@ fn observe(node: &Arc<Node>, seeds: &Seeds) -> ObservedNodes {
     };
     let peers = view.alive().filter(|peer| peer.id != node.id()).map(peer).collect();
     // The order matters, see
-    // [`SeedStatus::unresolved_names`](crate::peer::gossip::seeds::SeedStatus::unresolved_names).
+    // [`SeedStatus::unresolved_names`](crate::gossip::seeds::SeedStatus::unresolved_names).
     let unresolved = seeds.status().borrow().unresolved_names;
     let seeds = seeds.addresses().borrow().clone();
     ObservedNodes { peers, seeds, unresolved_names: unresolved }

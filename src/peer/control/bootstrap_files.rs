@@ -4,9 +4,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::base::file::{self, FILE_MODE};
-use crate::cluster::bootstrap::PersistedState;
-use crate::cluster::id::ClusterId;
+use larder_base::file::{self, FILE_MODE};
+use larder_cluster::bootstrap::PersistedState;
+use larder_cluster::id::ClusterId;
 
 const PROMISE_FILE: &str = "cluster.promise";
 const CLUSTER_FILE: &str = "cluster.id";
@@ -85,8 +85,8 @@ mod tests {
     use super::{
         BootstrapFileError, PROMISE_FILE, load_cluster_id, load_promise, save_cluster_id, save_promise,
     };
-    use crate::cluster::bootstrap::PersistedState;
-    use crate::cluster::id::ClusterId;
+    use larder_cluster::bootstrap::PersistedState;
+    use larder_cluster::id::ClusterId;
 
     #[test]
     fn saved_files_are_loaded() {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::task_yield::yield_to_others;
+use crate::slots::ownership::SlotOwnership;
+use crate::task_yield::yield_to_others;
 
 /// Pause after some steps. A step takes some 100 µs.
 const PAUSE_MS: u64 = 1;

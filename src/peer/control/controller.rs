@@ -7,18 +7,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::cluster::absences::{Absences, Grace};
-use crate::cluster::id::NodeId;
-use crate::cluster::rebalance;
-use crate::cluster::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
-use crate::cluster::voters::{self, VoterCandidate};
-use crate::peer::control::recovery;
-use crate::peer::lease::grantor;
-use crate::peer::node::Node;
-use crate::peer::raft::{RaftStatus, ReconfigureOutcome};
-use crate::peer::rpc::abridged;
-use crate::peer::rpc::message::RpcRequest;
-use crate::peer::tick::{self, TICK_MS};
+use crate::control::recovery;
+use crate::lease::grantor;
+use crate::node::Node;
+use crate::rpc::abridged;
+use crate::rpc::message::RpcRequest;
+use crate::tick::{self, TICK_MS};
+use larder_cluster::absences::{Absences, Grace};
+use larder_cluster::id::NodeId;
+use larder_cluster::rebalance;
+use larder_cluster::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
+use larder_cluster::voters::{self, VoterCandidate};
+use larder_raft::{RaftStatus, ReconfigureOutcome};
 
 /// Period of the checks of the voters.
 const VOTER_CHECK_MS: u64 = 500;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::Slot;
-use crate::cluster::databases::first_placement;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{ChangeError, TableChange};
-use crate::hub::cluster::AdminError;
-use crate::peer::node::Node;
-use crate::peer::table_client::SubmitError;
+use crate::node::Node;
+use crate::table_client::SubmitError;
+use larder_base::slot::Slot;
+use larder_cluster::databases::first_placement;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{ChangeError, TableChange};
+use larder_hub::cluster::AdminError;
 
 /// Proposals for one database. Each of the other databases, or a change of the members, may make one outdated.
 const ATTEMPTS_MAX: usize = 20;

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_table::{ChangeError, Member, MembershipState, NewAbsence, TableChange};
-use crate::hub::cluster::AdminError;
-use crate::hub::persistence::Ending;
-use crate::peer::control::controller::configured_grace;
-use crate::peer::control::linger::Linger;
-use crate::peer::node::Node;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse};
-use crate::peer::table_client::SubmitError;
-use crate::peer::tick;
+use crate::control::controller::configured_grace;
+use crate::control::linger::Linger;
+use crate::node::Node;
+use crate::rpc::message::{RpcRequest, RpcResponse};
+use crate::table_client::SubmitError;
+use crate::tick;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_table::{ChangeError, Member, MembershipState, NewAbsence, TableChange};
+use larder_hub::cluster::AdminError;
+use larder_hub::mailboxes::persistence::Ending;
 
 /// Maximum time between two checks whether this node has to leave.
 const CHECK_MS: u64 = 1_000;

@@ -14,12 +14,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::cluster::id::NodeProcess;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::peer::node::Node;
-use crate::peer::rpc::message::{self, RpcRequest};
-use crate::peer::tick;
-use crate::peer::transport::pool::{Destination, Occupant};
+use crate::node::Node;
+use crate::rpc::message::{self, RpcRequest};
+use crate::tick;
+use crate::transport::pool::{Destination, Occupant};
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_table::{Member, SlotTable};
 
 /// Time between two attempts to reach a silent member.
 const RETRY_MS: u64 = 1_000;

@@ -6,7 +6,7 @@
 //! `cluster-linger` is the shortest linger while clients are connected. Some clients learn of a migration only from
 //! MOVED, and need a command for one of the last slots to get it. With 2 s, node-redis lost commands under full load.
 
-use crate::peer::node::Node;
+use crate::node::Node;
 
 /// Time without a redirect after which the node assumes that its clients know the new owners.
 const QUIET_MS: u64 = 1_000;
@@ -54,7 +54,7 @@ impl Linger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use larder_config::Config;
 
     /// Returns the duration of the default linger. The arguments count from its start, too.
     fn duration_ms(last_redirect_ms: u64, deadline_ms: Option<u64>) -> Option<u64> {

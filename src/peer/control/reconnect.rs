@@ -7,12 +7,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::base::limits::{GOSSIP_RECONNECTS_MAX, GOSSIP_SEED_PERIOD_MS};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::SlotTable;
-use crate::peer::gossip::membership::MembershipView;
-use crate::peer::node::Node;
-use crate::peer::tick;
+use crate::gossip::membership::MembershipView;
+use crate::node::Node;
+use crate::tick;
+use larder_base::limits::{GOSSIP_RECONNECTS_MAX, GOSSIP_SEED_PERIOD_MS};
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::SlotTable;
 
 /// Contacts lost members periodically.
 pub async fn run(node: Arc<Node>) {
@@ -50,11 +50,11 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::{GOSSIP_RECONNECTS_MAX, silent_members};
-    use crate::base::rng::Rng;
-    use crate::cluster::id::{NodeId, NodeProcess};
-    use crate::cluster::slot_table::{Member, SlotTable};
-    use crate::peer::gossip::membership::MembershipView;
-    use crate::peer::gossip::metadata;
+    use crate::gossip::membership::MembershipView;
+    use crate::gossip::metadata;
+    use larder_base::rng::Rng;
+    use larder_cluster::id::{NodeId, NodeProcess};
+    use larder_cluster::slot_table::{Member, SlotTable};
 
     fn member(number: u16) -> Member {
         let id = NodeId::random(&mut Rng::seeded(u64::from(number)));

@@ -29,14 +29,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::base::limits::PEER_BACKOFF_MS;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::hub::cluster::AdminError;
-use crate::peer::node::Node;
-use crate::peer::raft::Consensus;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse, decode_table};
-use crate::peer::slots::ownership::SlotOwnership;
+use crate::node::Node;
+use crate::rpc::message::{RpcRequest, RpcResponse, decode_table};
+use crate::slots::ownership::SlotOwnership;
+use larder_base::limits::PEER_BACKOFF_MS;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{Member, SlotTable};
+use larder_hub::cluster::AdminError;
+use larder_raft::Consensus;
 
 /// Period of the checks for a leader during a recovery.
 const POLL_MS: u64 = 100;

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
-use crate::cluster::databases::load::DatabaseLoad;
-use crate::cluster::generation::Generation;
-use crate::cluster::id::NodeProcess;
-use crate::cluster::slot_table::{ChangeError, Member, TableChange, TableVersion};
-use crate::peer::control::bootstrap::no_leader_reason;
-use crate::peer::control::doubles;
-use crate::peer::gossip::membership::MembershipView;
-use crate::peer::gossip::metadata::PeerMetadata;
-use crate::peer::node::Node;
-use crate::peer::table_client::SubmitError;
-use crate::peer::tick;
+use crate::control::bootstrap::no_leader_reason;
+use crate::control::doubles;
+use crate::gossip::membership::MembershipView;
+use crate::gossip::metadata::PeerMetadata;
+use crate::node::Node;
+use crate::table_client::SubmitError;
+use crate::tick;
+use larder_cluster::databases::load::DatabaseLoad;
+use larder_cluster::generation::Generation;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_table::{ChangeError, Member, TableChange, TableVersion};
 
 /// Maximum time between two checks of this node's entry in the slot table.
 const CHECK_MS: u64 = 1_000;

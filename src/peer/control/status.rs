@@ -1,5 +1,5 @@
 //! Status of this node: published for `CLUSTER INFO` and metrics, announced to other nodes by gossip, and
-//! logged when the state changes. It only reports. [`crate::peer::lease::expiry`] acts when the lease
+//! logged when the state changes. It only reports. [`crate::lease::expiry`] acts when the lease
 //! expires.
 //!
 //! It is published periodically, not computed on request: commands and metrics belong to lower layers, and run
@@ -8,21 +8,21 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::base::limits::GOSSIP_FULL_NODES;
-use crate::cluster::forecast::{Awaited, NodeSize, Obstacle, Step};
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{MembershipState, TableVersion};
-use crate::hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
-use crate::peer::control::bootstrap::no_leader_reason;
-use crate::peer::gossip::membership::MembershipView;
-use crate::peer::gossip::metadata::PeerMetadata;
-use crate::peer::node::Node;
-use crate::peer::pubsub_state::PeerQueues;
-use crate::peer::raft::RaftStatus;
-use crate::peer::tick;
-use crate::peer::transport::connections::PeerConnectionState;
-use crate::peer::transport::frame::LinkClass;
-use crate::peer::transport::peer_error::PeerError;
+use crate::control::bootstrap::no_leader_reason;
+use crate::gossip::membership::MembershipView;
+use crate::gossip::metadata::PeerMetadata;
+use crate::node::Node;
+use crate::pubsub_state::PeerQueues;
+use crate::tick;
+use crate::transport::connections::PeerConnectionState;
+use crate::transport::frame::LinkClass;
+use crate::transport::peer_error::PeerError;
+use larder_base::limits::GOSSIP_FULL_NODES;
+use larder_cluster::forecast::{Awaited, NodeSize, Obstacle, Step};
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{MembershipState, TableVersion};
+use larder_hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
+use larder_raft::RaftStatus;
 
 /// Longest time between two updates of the status.
 const PERIOD_MS: u64 = tick::TICK_MS;

@@ -26,19 +26,19 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
-use crate::base::limits::{
+use crate::gossip::codec::{self, GOSSIP_TAG, ID_PREFIX_DIGITS};
+use crate::gossip::metadata::{self, MetadataError, NodeMetadata, PeerMetadata};
+use crate::tick;
+use crate::transport::frame::PeerHello;
+use crate::transport::peer_error::PeerError;
+use crate::transport::pool::ConnectionPool;
+use larder_base::limits::{
     CLUSTER_NODES_MAX, GOSSIP_DEAD_RETENTION_MS, GOSSIP_FULL_NODES, GOSSIP_INBOX_MAX, GOSSIP_PERIOD_MS,
     GOSSIP_SEED_PERIOD_MS, GOSSIP_SEEDS_TRIED,
 };
-use crate::base::lock::Mutex;
-use crate::base::rng::Rng;
-use crate::cluster::id::{ClusterId, NodeId};
-use crate::peer::gossip::codec::{self, GOSSIP_TAG, ID_PREFIX_DIGITS};
-use crate::peer::gossip::metadata::{self, MetadataError, NodeMetadata, PeerMetadata};
-use crate::peer::tick;
-use crate::peer::transport::frame::PeerHello;
-use crate::peer::transport::peer_error::PeerError;
-use crate::peer::transport::pool::ConnectionPool;
+use larder_base::lock::Mutex;
+use larder_base::rng::Rng;
+use larder_cluster::id::{ClusterId, NodeId};
 
 /// Maximum number of chitchat restarts in a process. The number of the restart is part of chitchat's
 /// generation id.
@@ -77,7 +77,7 @@ impl MembershipView {
     }
 }
 
-/// Traffic of gossip. [`PeerErrorCounters`](crate::peer::transport::peer_error::PeerErrorCounters) counts
+/// Traffic of gossip. [`PeerErrorCounters`](crate::transport::peer_error::PeerErrorCounters) counts
 /// rejected messages.
 #[derive(Debug, Default)]
 pub struct GossipCounters {

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::base::format::FormatLevels;
-use crate::base::limits::GOSSIP_VALUE_MAX_BYTES;
-use crate::cluster::forecast::{KeyCount, NodeMemory};
-use crate::cluster::id::{ClusterId, NodeId};
+use larder_base::format::FormatLevels;
+use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
+use larder_cluster::forecast::{KeyCount, NodeMemory};
+use larder_cluster::id::{ClusterId, NodeId};
 
 /// Metadata of a node, except its id and incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct NodeMetadata {
     /// Share of the slots relative to other nodes; 0 for none.
     pub weight: u64,
     pub lease_ms: u32,
-    /// See [`Member::name`](crate::cluster::slot_table::Member::name).
+    /// See [`Member::name`](larder_cluster::slot_table::Member::name).
     pub name: String,
     pub has_dir: bool,
     pub levels: FormatLevels,
@@ -198,9 +198,9 @@ impl PeerMetadata {
 #[cfg(test)]
 mod tests {
     use super::{FormatLevels, MetadataError, NodeMetadata, decode};
-    use crate::base::rng::Rng;
-    use crate::cluster::forecast::{KeyCount, NodeMemory};
-    use crate::cluster::id::{ClusterId, NodeId};
+    use larder_base::rng::Rng;
+    use larder_cluster::forecast::{KeyCount, NodeMemory};
+    use larder_cluster::id::{ClusterId, NodeId};
 
     fn read(values: &[(String, String)]) -> Result<(NodeId, u64, NodeMetadata), MetadataError> {
         decode(values.iter().map(|(key, value)| (key.as_str(), value.as_str())))

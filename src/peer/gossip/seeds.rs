@@ -17,13 +17,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::base::clock::Clock;
-use crate::base::limits::{
+use crate::transport::net::BoxFuture;
+use larder_base::clock::Clock;
+use larder_base::limits::{
     PEER_LOG_PERIOD_MS, SEED_ADDRESSES_MAX, SEEDS_BACKOFF_MS, SEEDS_JOINED_MS, SEEDS_JOINING_MS, SEEDS_MAX,
     SEEDS_RESOLVE_MS,
 };
-use crate::client::dns::new_resolver;
-use crate::peer::transport::net::BoxFuture;
+use larder_client::dns::new_resolver;
 
 /// An entry of `cluster-seeds`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -323,9 +323,9 @@ pub async fn resolve(resolver: &dyn Resolver, seed: &Seed) -> Result<Vec<SocketA
 #[cfg(test)]
 mod tests {
     use super::{ResolveError, Resolver, Seed, Seeds};
-    use crate::base::clock::Clock;
-    use crate::base::lock::Mutex;
-    use crate::peer::transport::net::BoxFuture;
+    use crate::transport::net::BoxFuture;
+    use larder_base::clock::Clock;
+    use larder_base::lock::Mutex;
     use std::collections::HashMap;
     use std::net::{IpAddr, SocketAddr};
     use std::sync::Arc;

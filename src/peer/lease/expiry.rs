@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::id::NodeProcess;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
-use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::tick;
+use crate::slots::ownership::SlotOwnership;
+use crate::tick;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_hub::cluster::counters::increment;
 
 /// Longest time between two checks. A shorter gap between two leases has no consequences: if another node has taken over
 /// slots, the next slot table shows it.

@@ -21,7 +21,7 @@
 //!
 //! Without a confirmation for the length of a lease, the leadership becomes inactive. An operator may have
 //! recovered the cluster without its voters, which would still confirm each other. It becomes active again
-//! after [`is_newest_generation`](crate::peer::control::recovery::is_newest_generation) has ruled that out.
+//! after [`is_newest_generation`](crate::control::recovery::is_newest_generation) has ruled that out.
 
 use std::iter::from_fn;
 use std::sync::Arc;
@@ -32,17 +32,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::base::clock::Clock;
-use crate::base::limits::CLUSTER_NODES_MAX;
-use crate::base::lock::Mutex;
-use crate::cluster::generation::{Generation, Term};
-use crate::cluster::lease::LeaseTable;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
-use crate::peer::raft::Consensus;
-use crate::peer::rpc::message::{LeaseRequest, RpcResponse, voters_digest};
-use crate::peer::tick;
+use crate::rpc::message::{LeaseRequest, RpcResponse, voters_digest};
+use crate::tick;
+use larder_base::clock::Clock;
+use larder_base::limits::CLUSTER_NODES_MAX;
+use larder_base::lock::Mutex;
+use larder_cluster::generation::{Generation, Term};
+use larder_cluster::lease::LeaseTable;
+use larder_cluster::slot_table::{Member, SlotTable};
+use larder_hub::Hub;
+use larder_hub::cluster::counters::increment;
+use larder_raft::Consensus;
 
 /// Maximum number of confirmations during the shortest lease.
 const CONFIRMATIONS_PER_LEASE: u32 = 20;

@@ -16,12 +16,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::command::new_settings;
-use crate::hub::cluster::counters::increment;
-use crate::peer::node::Node;
-use crate::peer::rpc::abridged::ABRIDGED;
-use crate::peer::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, voters_digest};
-use crate::peer::tick;
+use crate::node::Node;
+use crate::rpc::abridged::ABRIDGED;
+use crate::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, voters_digest};
+use crate::tick;
+use larder_hub::cluster::counters::increment;
 
 /// Maximum number of slot tables installed during one attempt.
 const TABLES_PER_RENEWAL: usize = 8;
@@ -120,7 +119,7 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
                 let installed = node.ownership().table().full_version();
                 // A later generation, installed since the request, voids the lease.
                 if installed.generation == table_version.generation && installed >= table_version {
-                    new_settings::confirm(node.hub(), &node.ownership().table());
+                    node.hub().settings_installer.confirm(node.hub(), &node.ownership().table());
                     node.hub().cluster.router.extend_lease(requested_ns + lease_ns);
                     return true;
                 }

@@ -17,20 +17,20 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeProcess;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::cluster::counters::increment;
-use crate::peer::node::Node;
-use crate::peer::replication::checksum::{
+use crate::node::Node;
+use crate::replication::checksum::{
     checksums, digest_seed, key_checksums, next_slots, sample_keys, sampled_slots, with_db,
 };
-use crate::peer::replication::clock_steps;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse};
-use crate::peer::task_yield::{wait_for_shards, yield_to_others};
-use crate::store::index::ScanPosition;
-use crate::store::shard_set::ShardSet;
-use crate::store::transfer::digest::{Resent, SAMPLED_NAME_MAX};
+use crate::replication::clock_steps;
+use crate::rpc::message::{RpcRequest, RpcResponse};
+use crate::task_yield::{wait_for_shards, yield_to_others};
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::cluster::counters::increment;
+use larder_store::index::ScanPosition;
+use larder_store::shard_set::ShardSet;
+use larder_store::transfer::digest::{Resent, SAMPLED_NAME_MAX};
 
 /// Time between two samples.
 const SAMPLE_PERIOD_MS: u64 = 1_000;

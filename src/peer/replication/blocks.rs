@@ -1,5 +1,5 @@
 //! Format of the changes that a primary sends to a replica, as the payload of
-//! [`RpcRequest::Blocks`](crate::peer::rpc::message::RpcRequest::Blocks).
+//! [`RpcRequest::Blocks`](crate::rpc::message::RpcRequest::Blocks).
 //!
 //! ```text
 //! payload   parts
@@ -7,7 +7,7 @@
 //! change    slot (2 bytes) · length (4) · records
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
-//! [`crate::store::transfer::record`]. They name only their keys, so the slot tells the replica their database.
+//! [`larder_store::transfer::record`]. They name only their keys, so the slot tells the replica their database.
 //!
 //! The changes of a long block are split into several parts. A replica accepts a split at any byte. It joins the parts of
 //! a shard until one ends the unit, and then applies all their changes.
@@ -17,7 +17,7 @@ use std::mem::replace;
 
 use bytes::Bytes;
 
-use crate::base::slot::Slot;
+use larder_base::slot::Slot;
 
 /// Length of a part without its changes.
 pub const PART_HEAD_BYTES: usize = 14;
@@ -152,7 +152,7 @@ fn split_all<'a, T>(
 #[cfg(test)]
 mod tests {
     use super::{BlockPart, CHUNK_BYTES, PartialUnit, changes, parts, put_change};
-    use crate::base::slot::Slot;
+    use larder_base::slot::Slot;
 
     #[test]
     fn parts_and_changes_survive_a_round_trip() {

@@ -2,17 +2,17 @@
 
 use tokio::time::sleep;
 
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse};
-use crate::peer::task_yield::{LOCK_WAIT, yield_to_others};
-use crate::store::db::Db;
-use crate::store::index::ScanPosition;
-use crate::store::transfer::digest::{KEY_BYTES, SlotChecksum};
-use crate::store::transfer::dirty_keys::MIGRATION_DB;
-use crate::store::value::digest::of_bytes;
+use crate::rpc::message::{RpcRequest, RpcResponse};
+use crate::task_yield::{LOCK_WAIT, yield_to_others};
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_store::db::Db;
+use larder_store::index::ScanPosition;
+use larder_store::transfer::digest::{KEY_BYTES, SlotChecksum};
+use larder_store::transfer::dirty_keys::MIGRATION_DB;
+use larder_store::value::digest::of_bytes;
 
 /// Keys whose checksums begin under one hold of the shard's lock.
 const KEYS_PER_STEP: usize = 16;

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_set::SlotSet;
-use crate::peer::node::Node;
-use crate::peer::replication::anti_entropy::Repair;
-use crate::peer::tick;
-use crate::peer::transport::threads::run_on;
+use crate::node::Node;
+use crate::replication::anti_entropy::Repair;
+use crate::tick;
+use crate::transport::threads::run_on;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_set::SlotSet;
 
 /// Longest time between two checks.
 const CHECK_MS: u64 = tick::TICK_MS;

@@ -3,11 +3,11 @@
 //! Each of the databases 1 to 15 is a batch of its own, because records name no database. They are copied before the
 //! hash slots: the loss of a queue costs more than a miss.
 
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::peer::replication::error::TransferError;
-use crate::store::keyspace::Keyspace;
+use crate::replication::error::TransferError;
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::SlotSet;
+use larder_store::keyspace::Keyspace;
 
 /// Bounds of a batch. It takes some 20 ms, and a failure repeats no more than that.
 const BATCH_SLOTS_MAX: usize = 4096;

@@ -14,22 +14,22 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout};
 
-use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeProcess;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::peer::node::Node;
-use crate::peer::replication::checksum::digest_seed;
-use crate::peer::replication::error::TransferError;
-use crate::peer::replication::handover::PAUSE_MAX_MS;
-use crate::peer::replication::stream::MESSAGE_BYTES;
-use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
-use crate::peer::slots::pause::Pause;
-use crate::peer::task_yield::{wait_for_shards, yield_to_others};
-use crate::store::shard_set::ShardSet;
-use crate::store::transfer::export::SlotExport;
-use crate::store::transfer::send_buffer::SendBuffer;
+use crate::node::Node;
+use crate::replication::checksum::digest_seed;
+use crate::replication::error::TransferError;
+use crate::replication::handover::PAUSE_MAX_MS;
+use crate::replication::stream::MESSAGE_BYTES;
+use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
+use crate::slots::pause::Pause;
+use crate::task_yield::{wait_for_shards, yield_to_others};
+use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::{Member, SlotTable};
+use larder_store::shard_set::ShardSet;
+use larder_store::transfer::export::SlotExport;
+use larder_store::transfer::send_buffer::SendBuffer;
 
 /// Timeout of a message.
 const RESPONSE_TIMEOUT_MS: u64 = 10_000;

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::peer::replication::error::RequestRefused;
-use crate::peer::rpc::message::{CopyRequest, RpcResponse};
-use crate::peer::slots::claim::Claim;
-use crate::peer::slots::followed::CopiesOf;
-use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::task_yield::{wait_for_shards, yield_to_others};
-use crate::store::index::ScanPosition;
-use crate::store::shard_set::ShardSet;
-use crate::store::transfer::export::UNCHANGED_KEYS_MAX;
-use crate::store::transfer::import::{LostKey, SlotImport};
+use crate::replication::error::RequestRefused;
+use crate::rpc::message::{CopyRequest, RpcResponse};
+use crate::slots::claim::Claim;
+use crate::slots::followed::CopiesOf;
+use crate::slots::ownership::SlotOwnership;
+use crate::task_yield::{wait_for_shards, yield_to_others};
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_store::index::ScanPosition;
+use larder_store::shard_set::ShardSet;
+use larder_store::transfer::export::UNCHANGED_KEYS_MAX;
+use larder_store::transfer::import::{LostKey, SlotImport};
 
 /// Steps of one response with old keys: about 1,000 keys.
 const LIST_STEPS_MAX: usize = 64;

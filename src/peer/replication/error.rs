@@ -1,7 +1,7 @@
 //! Reasons why a first copy or a hand-over fails. The slots stay as they were, and the step can be repeated.
 
-use crate::peer::rpc::client::RpcError;
-use crate::peer::rpc::message::RpcResponse;
+use crate::rpc::client::RpcError;
+use crate::rpc::message::RpcResponse;
 
 /// A reason; its text is for the log.
 #[derive(Debug, thiserror::Error)]

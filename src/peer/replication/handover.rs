@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::base::text::counted;
-use crate::cluster::id::NodeProcess;
-use crate::cluster::owner_ages::OwnerAges;
-use crate::cluster::rebalance;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{SlotTable, TableChange};
-use crate::hub::cluster::counters::increment;
-use crate::peer::node::Node;
-use crate::peer::replication::error::TransferError;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse};
-use crate::peer::slots::pause::Pause;
-use crate::peer::table_client::SubmitError;
+use crate::node::Node;
+use crate::replication::error::TransferError;
+use crate::rpc::message::{RpcRequest, RpcResponse};
+use crate::slots::pause::Pause;
+use crate::table_client::SubmitError;
+use larder_base::text::counted;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::owner_ages::OwnerAges;
+use larder_cluster::rebalance;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::{SlotTable, TableChange};
+use larder_hub::cluster::counters::increment;
 
 /// Longest pause before the change is proposed.
 pub const PAUSE_MAX_MS: u64 = 400;
@@ -59,7 +59,7 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-/// Hands the [withheld](crate::peer::slots::ownership::SlotOwnership::withheld) slots to in-sync members. They have had no
+/// Hands the [withheld](crate::slots::ownership::SlotOwnership::withheld) slots to in-sync members. They have had no
 /// write here, so they need no pause.
 pub async fn give_back(node: Arc<Node>) {
     let mut changes = node.ownership().subscribe_to_changes();

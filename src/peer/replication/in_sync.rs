@@ -5,7 +5,7 @@
 //! not (R6). The result of a proposal may be unknown. Then the replica counts until a later proposal is
 //! decided, because that one voids all earlier ones.
 //!
-//! A copy is [detached](crate::hub::replication) from the stop of its member, or of this node, on. It stays in sync until a
+//! A copy is [detached](larder_hub::mailboxes::replication) from the stop of its member, or of this node, on. It stays in sync until a
 //! write misses it. When both nodes run again, the stream *resumes* its slots, and a [`Repair`] compares them. They stay
 //! detached until its end: the copy may have a key that this node has evicted, and the log would not show its deletion.
 
@@ -17,21 +17,21 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::in_sync::ReplicaChange;
-use crate::cluster::slot_table::{Member, SlotTable, TableChange};
-use crate::config::choices::EvictionPolicy;
-use crate::peer::node::Node;
-use crate::peer::replication::anti_entropy::Repair;
-use crate::peer::replication::checksum::next_slots;
-use crate::peer::replication::copy_batches::CopyBatches;
-use crate::peer::replication::copy_source::FirstCopy;
-use crate::peer::replication::error::TransferError;
-use crate::peer::replication::sender;
-use crate::peer::replication::streams::ReplicaStreams;
-use crate::peer::slots::ownership::UnloggedSlots;
-use crate::peer::table_client::SubmitError;
+use crate::node::Node;
+use crate::replication::anti_entropy::Repair;
+use crate::replication::checksum::next_slots;
+use crate::replication::copy_batches::CopyBatches;
+use crate::replication::copy_source::FirstCopy;
+use crate::replication::error::TransferError;
+use crate::replication::sender;
+use crate::replication::streams::ReplicaStreams;
+use crate::slots::ownership::UnloggedSlots;
+use crate::table_client::SubmitError;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::in_sync::ReplicaChange;
+use larder_cluster::slot_table::{Member, SlotTable, TableChange};
+use larder_config::choices::EvictionPolicy;
 
 /// Time between two checks while there is work, and between two proposals of this node.
 const PERIOD_MS: u64 = 100;

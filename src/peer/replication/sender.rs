@@ -15,17 +15,17 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::id::NodeProcess;
-use crate::peer::node::Node;
-use crate::peer::replication::receiver::RESPONSE_WAIT_MS;
-use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
-use crate::peer::replication::streams::UnsealedShards;
-use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
-use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
-use crate::peer::tick::{self, TICK_MS};
-use crate::peer::transport::threads::run_on;
-use crate::store::keyspace::Keyspace;
-use crate::store::shard_set::ShardSet;
+use crate::node::Node;
+use crate::replication::receiver::RESPONSE_WAIT_MS;
+use crate::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
+use crate::replication::streams::UnsealedShards;
+use crate::rpc::message::{self, RpcRequest, RpcResponse};
+use crate::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
+use crate::tick::{self, TICK_MS};
+use crate::transport::threads::run_on;
+use larder_cluster::id::NodeProcess;
+use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::ShardSet;
 
 /// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
 /// over more writes, but a crash loses more of them.
@@ -191,8 +191,8 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
+    use larder_store::eviction::policy::Policy;
+    use larder_store::key::ShardMap;
 
     #[test]
     fn sealing_does_not_wait_for_a_locked_shard() {

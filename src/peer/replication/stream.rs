@@ -7,12 +7,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::base::slot::Slot;
-use crate::cluster::slot_set::SlotSet;
-use crate::peer::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
-use crate::store::keyspace::Keyspace;
-use crate::store::shard_set::ShardSet;
-use crate::store::transfer::block::BlockReader;
+use crate::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
+use larder_base::slot::Slot;
+use larder_cluster::slot_set::SlotSet;
+use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::ShardSet;
+use larder_store::transfer::block::BlockReader;
 
 /// Approximate length of a message. Longer blocks are split.
 pub const MESSAGE_BYTES: usize = 256 * 1024;
@@ -455,13 +455,13 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{KEEPALIVE_MS, MESSAGE_BYTES, Stream};
-    use crate::base::slot::{Slot, slot_of};
-    use crate::cluster::slot_set::SlotSet;
-    use crate::peer::replication::blocks::{changes, parts};
-    use crate::store::db::{ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::replication::blocks::{changes, parts};
+    use larder_base::slot::{Slot, slot_of};
+    use larder_cluster::slot_set::SlotSet;
+    use larder_store::db::{ExpiryUpdate, NewString};
+    use larder_store::eviction::policy::Policy;
+    use larder_store::key::ShardMap;
+    use larder_store::keyspace::Keyspace;
 
     const CREDIT: usize = 4 * MESSAGE_BYTES;
     const SECOND_NS: u64 = 1_000_000_000;

@@ -11,20 +11,20 @@ use std::sync::Arc;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
-use crate::base::lock::Mutex;
-use crate::base::slot::Slot;
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::peer::replication::error::TransferError;
-use crate::peer::replication::lag::SealHistory;
-use crate::peer::replication::stream::Stream;
-use crate::peer::rpc::message::{self, REPLICA_IS_FULL, RpcRequest, RpcResponse};
-use crate::peer::task_yield::LOCK_WAIT;
-use crate::store::local_slot::LocalSlot;
-use crate::store::shard_set::ShardSet;
-use crate::store::transfer::import::LostKey;
-use crate::store::transfer::log::SealCost;
+use crate::replication::error::TransferError;
+use crate::replication::lag::SealHistory;
+use crate::replication::stream::Stream;
+use crate::rpc::message::{self, REPLICA_IS_FULL, RpcRequest, RpcResponse};
+use crate::task_yield::LOCK_WAIT;
+use larder_base::lock::Mutex;
+use larder_base::slot::Slot;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_store::local_slot::LocalSlot;
+use larder_store::shard_set::ShardSet;
+use larder_store::transfer::import::LostKey;
+use larder_store::transfer::log::SealCost;
 
 /// A stream without a response for this long is opened again, because messages were lost.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;

@@ -4,7 +4,7 @@
 //! payload, and gets the table with its next lease. So does a release that knows only whole tables.
 
 use super::message::decode_table;
-use crate::cluster::slot_table::{SlotTable, TableVersion};
+use larder_cluster::slot_table::{SlotTable, TableVersion};
 
 /// The begin of an abridged table, with which no whole one begins. As the payload of a request, it allows an abridged
 /// table in the response.
@@ -49,9 +49,9 @@ pub fn decode(payload: &[u8], own: &SlotTable) -> Option<SlotTable> {
 #[cfg(test)]
 mod tests {
     use super::{OMITTED_MIN_BYTES, SlotTable, decode, decode_table, encode};
-    use crate::cluster::slot_table::TableChange;
-    use crate::cluster::slot_table::settings::SettingChanges;
-    use crate::cluster::slot_table::tests::table_of;
+    use larder_cluster::slot_table::TableChange;
+    use larder_cluster::slot_table::examples::table_of;
+    use larder_cluster::slot_table::settings::SettingChanges;
 
     fn with_library(table: &SlotTable, byte: u8) -> SlotTable {
         let entries = vec![("library".to_owned(), Some(vec![byte; OMITTED_MIN_BYTES].into()))];

@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::message::{self, RpcRequest, RpcResponse};
-use crate::base::limits::CLUSTER_NODES_MAX;
-use crate::base::lock::RwLock;
-use crate::cluster::id::NodeId;
-use crate::peer::transport::frame::LinkClass;
-use crate::peer::transport::pool::{ConnectionPool, Destination, LinkError};
+use crate::transport::frame::LinkClass;
+use crate::transport::pool::{ConnectionPool, Destination, LinkError};
+use larder_base::limits::CLUSTER_NODES_MAX;
+use larder_base::lock::RwLock;
+use larder_cluster::id::NodeId;
 
 /// Reason that a request or notification failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

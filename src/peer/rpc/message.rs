@@ -7,12 +7,12 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::bootstrap;
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_table::{ChangeResult, SlotTable, TableChange, TableVersion};
-use crate::hub::pubsub::forward::Scope;
-use crate::store::transfer::digest::KeyDigest;
-use crate::store::transfer::import::LostKey;
+use larder_cluster::bootstrap;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{ChangeResult, SlotTable, TableChange, TableVersion};
+use larder_hub::pubsub::forward::Scope;
+use larder_store::transfer::digest::KeyDigest;
+use larder_store::transfer::import::LostKey;
 
 /// First byte of an RPC message. Gossip messages have another one.
 const MESSAGE_TAG: u8 = b'N';
@@ -63,7 +63,7 @@ pub enum RpcRequest {
     /// A slot table change for the leader.
     Propose(TableChange),
     /// Request for the current voters. The payload of the response is the node's statement as a
-    /// [witness](crate::cluster::slot_table::witnesses).
+    /// [witness](larder_cluster::slot_table::witnesses).
     GetVoters,
     /// Request for a newer slot table.
     FetchTable { newer_than: TableVersion },
@@ -93,7 +93,7 @@ pub enum RpcRequest {
         /// by now, with the keys of its copies.
         table: TableVersion,
     },
-    /// Changes of replicated slots, in the payload: see [`crate::peer::replication::blocks`].
+    /// Changes of replicated slots, in the payload: see [`crate::replication::blocks`].
     ///
     /// As a request it has no changes, and comes from a primary that the replica cannot reach. The payload of the
     /// response is the next [`Self::Applied`], if there is one soon.
@@ -152,8 +152,8 @@ pub enum RpcRequest {
     SampleKeys { slot: u16, from: u64 },
     /// Request for the checksums of these keys in the replica's copy of a slot.
     KeyChecksums { slot: u16, names: Vec<Vec<u8>>, seed: u64 },
-    /// Request for the node's [report](crate::hub::overview::report), which is the payload of the response.
-    /// As a notification, its payload is the sender's [progress](crate::cluster::absences::SnapshotProgress).
+    /// Request for the node's [report](larder_hub::overview::report), which is the payload of the response.
+    /// As a notification, its payload is the sender's [progress](larder_cluster::absences::SnapshotProgress).
     GetReport,
 }
 

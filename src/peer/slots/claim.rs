@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::peer::slots::followed::CopiesOf;
-use crate::peer::slots::ownership::SlotOwnership;
+use crate::slots::followed::CopiesOf;
+use crate::slots::ownership::SlotOwnership;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::SlotSet;
 
 /// Time between two checks for the last claims of a node that has stopped.
 const STOP_CHECK_MS: u64 = 1;

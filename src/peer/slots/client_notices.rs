@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::base::lock::Mutex;
-use crate::base::slot::slot_in;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::hub::tracking::SlotLoss;
-use crate::peer::task_yield::yield_to_others;
+use crate::task_yield::yield_to_others;
+use larder_base::lock::Mutex;
+use larder_base::slot::slot_in;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_hub::tracking::SlotLoss;
 
 /// Number of clients in a batch. A worker needs some 300 µs for their reactions.
 const CLIENTS_PER_BATCH: usize = 64;

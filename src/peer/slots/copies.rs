@@ -1,7 +1,7 @@
 //! State of the copies that this node has of other nodes' slots. [`followed`](super::followed) changes it.
 
-use crate::base::slot::Slot;
-use crate::cluster::slot_set::SlotSet;
+use larder_base::slot::Slot;
+use larder_cluster::slot_set::SlotSet;
 
 /// The slots with copies, by condition.
 #[derive(Default)]

@@ -7,10 +7,10 @@
 
 use std::sync::Arc;
 
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::SlotTable;
-use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
+use crate::slots::ownership::{OwnershipState, SlotOwnership};
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::SlotTable;
 
 /// The copies that this node has of one primary's slots.
 #[derive(Default)]

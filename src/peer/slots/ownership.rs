@@ -14,7 +14,7 @@
 //! awaited in-sync member starts empty, which is reported.
 //!
 //! A lost slot is withdrawn first. Clients learn of the new owner only when no command runs in the slot any
-//! more. [`crate::peer::slots::client_notices`] then notifies clients that block, subscribe or cache there.
+//! more. [`crate::slots::client_notices`] then notifies clients that block, subscribe or cache there.
 //!
 //! One lock guards all changes. It is never held across an await, and is taken before the lock of any shard.
 //! Replication threads change the keys of copies without it, under a [claim](super::claim).
@@ -23,18 +23,18 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 
-use crate::base::lock::Mutex;
-use crate::base::slot::{ALL_SLOTS_COUNT, Slot};
-use crate::cluster::id::{ClusterId, NodeProcess};
-use crate::cluster::routing::RoutingView;
-use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::in_sync::NO_REPLICAS;
-use crate::cluster::slot_table::{Member, SlotRange, SlotTable};
-use crate::hub::Hub;
-use crate::peer::slots::client_notices::SlotLossNotifier;
-use crate::peer::slots::copies::Copies;
-use crate::store::transfer::slots::PURGED_PER_STEP;
+use crate::slots::client_notices::SlotLossNotifier;
+use crate::slots::copies::Copies;
+use larder_base::lock::Mutex;
+use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
+use larder_cluster::id::{ClusterId, NodeProcess};
+use larder_cluster::routing::RoutingView;
+use larder_cluster::saved_node::SavedNode;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::in_sync::NO_REPLICAS;
+use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
+use larder_hub::Hub;
+use larder_store::transfer::slots::PURGED_PER_STEP;
 
 /// Maximum number of empty slots in one purge step.
 const DIRTY_SLOTS_PER_STEP: usize = 256;
@@ -158,7 +158,7 @@ impl SlotOwnership {
         if !is_successor(&table, &state.view.table, self.known_cluster) {
             return false;
         }
-        crate::command::new_settings::install(&self.hub, &state.view.table, &table);
+        self.hub.settings_installer.install(&self.hub, &state.view.table, &table);
         self.hub.choose_sentinel_master(&table);
         let router = &self.hub.cluster.router;
         if table.generation > state.view.table.generation {
@@ -450,8 +450,8 @@ fn all_slots() -> impl Iterator<Item = Slot> {
 #[cfg(test)]
 mod tests {
     use super::is_successor;
-    use crate::cluster::id::ClusterId;
-    use crate::cluster::slot_table::{SlotTable, TableChange};
+    use larder_cluster::id::ClusterId;
+    use larder_cluster::slot_table::{SlotTable, TableChange};
 
     fn table(cluster: u128, version: u64) -> SlotTable {
         let mut table = SlotTable::default();

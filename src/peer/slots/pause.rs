@@ -1,7 +1,7 @@
 //! Pause of slots: commands on them wait while their last changes reach the next owner.
 
-use crate::cluster::slot_set::SlotSet;
-use crate::peer::slots::ownership::SlotOwnership;
+use crate::slots::ownership::SlotOwnership;
+use larder_cluster::slot_set::SlotSet;
 
 /// Paused slots. When the value is dropped, this node serves those that it still owns.
 pub struct Pause<'a> {

@@ -11,17 +11,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::cluster::absences::SnapshotProgress;
-use crate::cluster::saved_node::SavedNode;
-use crate::hub::Hub;
-use crate::peer::gossip::seeds::{Seed, Seeds, SystemResolver};
-use crate::peer::rpc::message::{self, RpcRequest};
-use crate::peer::start::NodeConfig;
-use crate::peer::transport::frame::LinkClass;
-use crate::peer::transport::net::TcpNet;
-use crate::peer::transport::noise::Secrets;
-use crate::peer::transport::pool::{ConnectionPool, Destination, Identity};
-use crate::peer::transport::threads::NodeThreads;
+use crate::gossip::seeds::{Seed, Seeds, SystemResolver};
+use crate::rpc::message::{self, RpcRequest};
+use crate::start::NodeConfig;
+use crate::transport::frame::LinkClass;
+use crate::transport::net::TcpNet;
+use crate::transport::noise::Secrets;
+use crate::transport::pool::{ConnectionPool, Destination, Identity};
+use crate::transport::threads::NodeThreads;
+use larder_cluster::absences::SnapshotProgress;
+use larder_cluster::saved_node::SavedNode;
+use larder_hub::Hub;
 
 /// Time between two reports. The shortest wait is a second.
 pub const REPORT_PERIOD: Duration = Duration::from_millis(200);

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::Slot;
-use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_set::SlotSet;
-use crate::peer::slots::copies::Copies;
-use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
+use crate::slots::copies::Copies;
+use crate::slots::ownership::{OwnershipState, SlotOwnership};
+use larder_base::slot::Slot;
+use larder_cluster::saved_node::SavedNode;
+use larder_cluster::slot_set::SlotSet;
 
 impl SlotOwnership {
     /// Stops serving and replicating for good, so that no command or primary changes a key any more. The state for the

@@ -2,8 +2,8 @@
 //!
 //! A connection is registered from its handshake until its task ends. Unsent bytes cost a few relaxed stores
 //! for each message and never a wait. The limits of the pool bound the registry:
-//! [`PEER_OUTBOUND_MAX`](crate::base::limits::PEER_OUTBOUND_MAX) and
-//! [`PEER_INBOUND_MAX`](crate::base::limits::PEER_INBOUND_MAX).
+//! [`PEER_OUTBOUND_MAX`](larder_base::limits::PEER_OUTBOUND_MAX) and
+//! [`PEER_INBOUND_MAX`](larder_base::limits::PEER_INBOUND_MAX).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
 use super::frame::LinkClass;
-use crate::base::limits::PEER_QUEUE_BYTES;
-use crate::base::lock::Mutex;
-use crate::cluster::id::NodeId;
+use larder_base::limits::PEER_QUEUE_BYTES;
+use larder_base::lock::Mutex;
+use larder_cluster::id::NodeId;
 
 /// Counters of the unsent bytes of a connection.
 #[derive(Debug, Default)]

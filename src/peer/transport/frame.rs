@@ -13,15 +13,15 @@ use std::net::SocketAddr;
 use blake2::{Blake2s256, Digest};
 use serde::{Deserialize, Serialize};
 
-use crate::base::format::FormatLevels;
-use crate::base::limits::{
+use crate::transport::peer_error::PeerError;
+use larder_base::format::FormatLevels;
+use larder_base::limits::{
     PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_HELLO_MAX_BYTES, PEER_PUBLISH_MAX_BYTES,
     PEER_REPLICATION_MAX_BYTES,
 };
-use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
-use crate::peer::transport::peer_error::PeerError;
+use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 
-/// Version of the greeting and the handshake. All later messages have [format levels](crate::base::format).
+/// Version of the greeting and the handshake. All later messages have [format levels](larder_base::format).
 const HANDSHAKE_VERSION: u16 = 8;
 /// Length of the greeting before encryption.
 pub const GREETING_BYTES: usize = 16;
@@ -265,8 +265,8 @@ impl Reassembler {
 #[cfg(test)]
 mod tests {
     use super::{FormatLevels, LinkClass, PeerHello};
-    use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, PEER_HELLO_MAX_BYTES};
-    use crate::cluster::id::{ClusterId, NodeId};
+    use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, PEER_HELLO_MAX_BYTES};
+    use larder_cluster::id::{ClusterId, NodeId};
 
     #[test]
     fn the_longest_hello_fits() {

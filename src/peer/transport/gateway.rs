@@ -25,9 +25,9 @@ use super::noise::{ClusterSecret, DisconnectReason, FrameCipher, Handshake, Nois
 use super::outbound;
 use super::peer_error::PeerError;
 use super::shared::PoolState;
-use crate::base::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE_MS};
-use crate::cluster::id::NodeId;
-use crate::hub::cluster::links::{DialRequest, Link, LinkCipher};
+use larder_base::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE_MS};
+use larder_cluster::id::NodeId;
+use larder_hub::cluster::links::{DialRequest, Link, LinkCipher};
 
 /// Opens the links that the workers ask for, at most [`GATEWAY_DIALS_MAX`] to each address at a time.
 pub async fn dial_links(inner: Arc<PoolState>, mut requests: mpsc::Receiver<DialRequest>) {

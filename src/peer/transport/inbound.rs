@@ -21,18 +21,18 @@ use tracing::{debug, error, warn};
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello, WireMessage};
 use super::gateway::into_link;
 use super::net::{PeerListener, PeerStream};
-use crate::base::clock::Clock;
-use crate::base::limits::{
+use crate::transport::connections::{PeerConnection, QueuedBytes, SendBacklog};
+use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
+use crate::transport::peer_error::PeerError;
+use crate::transport::shared::{Identity, InboundKey, PoolState, RequestHandler, next_tick};
+use crate::transport::threads::run_on;
+use larder_base::clock::Clock;
+use larder_base::limits::{
     PEER_BACKOFF_MS, PEER_HANDSHAKE_MS, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE_MS, PEER_INBOUND_MAX,
     PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER_MS, PEER_QUEUE_MAX,
 };
-use crate::hub::cluster::links::Link;
-use crate::hub::security::admission::{Admission, Displaced};
-use crate::peer::transport::connections::{PeerConnection, QueuedBytes, SendBacklog};
-use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
-use crate::peer::transport::peer_error::PeerError;
-use crate::peer::transport::shared::{Identity, InboundKey, PoolState, RequestHandler, next_tick};
-use crate::peer::transport::threads::run_on;
+use larder_hub::cluster::links::Link;
+use larder_hub::security::admission::{Admission, Displaced};
 
 /// Accepts connections until the pool closes.
 pub async fn serve(inner: Arc<PoolState>, listener: Box<dyn PeerListener>, handler: Arc<dyn RequestHandler>) {
@@ -347,7 +347,7 @@ async fn close_when_idle(clock: &Clock, has_received: &AtomicBool) -> Disconnect
     PeerError::Unresponsive.into()
 }
 
-/// Entry of a connection in [`AcceptedConnections`](crate::peer::transport::shared::AcceptedConnections).
+/// Entry of a connection in [`AcceptedConnections`](crate::transport::shared::AcceptedConnections).
 struct Registration {
     /// Resolves when a newer connection of the same peer takes the entry.
     replaced: oneshot::Receiver<()>,

@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use crate::base::limits::{PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER_PROBE_TIMEOUT_MS};
-use crate::base::os::{OS, OperatingSystem};
+use larder_base::limits::{PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER_PROBE_TIMEOUT_MS};
+use larder_base::os::{OS, OperatingSystem};
 
 /// A boxed future that can move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -26,10 +26,10 @@ use super::frame::{
 };
 use super::frame::{fragments, greeting};
 use super::net::{self, PeerStream};
-use crate::base::cpu_yield::yield_cpu;
-use crate::base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
-use crate::peer::transport::connections::SendBacklog;
-use crate::peer::transport::peer_error::PeerError;
+use crate::transport::connections::SendBacklog;
+use crate::transport::peer_error::PeerError;
+use larder_base::cpu_yield::yield_cpu;
+use larder_base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_BLAKE2s";
 const TAG_BYTES: usize = 16;

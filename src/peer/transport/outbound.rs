@@ -18,19 +18,19 @@ use tracing::debug;
 
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello};
 use super::net::PeerStream;
-use crate::base::clock::Clock;
-use crate::base::limits::{
+use crate::transport::connections::PeerConnection;
+use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
+use crate::transport::peer_error::PeerError;
+use crate::transport::shared::{
+    Identity, LinkError, Occupant, PoolState, QueuedMessage, ReplySender, next_tick,
+};
+use larder_base::clock::Clock;
+use larder_base::limits::{
     PEER_BACKOFF_MS, PEER_CALLS_MAX, PEER_HANDSHAKE_MS, PEER_IDLE_MS, PEER_PROBE_AFTER_MS,
     PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS,
 };
-use crate::base::lock::Mutex;
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::peer::transport::connections::PeerConnection;
-use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
-use crate::peer::transport::peer_error::PeerError;
-use crate::peer::transport::shared::{
-    Identity, LinkError, Occupant, PoolState, QueuedMessage, ReplySender, next_tick,
-};
+use larder_base::lock::Mutex;
+use larder_cluster::id::{NodeId, NodeProcess};
 
 /// Time between two checks of a connection for changes, which has no requests, unless a ping is unanswered.
 const SLOW_TICK_MS: u64 = PEER_PROBE_AFTER_MS / 2;
@@ -449,7 +449,7 @@ mod tests {
     use super::{
         Clock, LinkClass, PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS, Shared, monitor_liveness,
     };
-    use crate::base::lock::Mutex;
+    use larder_base::lock::Mutex;
 
     /// Time for which a test watches a connection.
     const WATCHED_MS: u64 = 4 * PEER_PROBE_AFTER_MS;

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
-use crate::base::clock::Clock;
-use crate::base::limits::{PEER_FAULT_RECENT_MS, PEER_LOG_PERIOD_MS};
-use crate::base::lock::Mutex;
+use larder_base::clock::Clock;
+use larder_base::limits::{PEER_FAULT_RECENT_MS, PEER_LOG_PERIOD_MS};
+use larder_base::lock::Mutex;
 
 /// Reason that a connection or message of a peer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,8 +241,8 @@ impl PeerErrorCounters {
 #[cfg(test)]
 mod tests {
     use super::{PeerError, PeerErrorCounters};
-    use crate::base::clock::Clock;
-    use crate::base::limits::PEER_FAULT_RECENT_MS;
+    use larder_base::clock::Clock;
+    use larder_base::limits::PEER_FAULT_RECENT_MS;
 
     #[test]
     fn a_misconfiguration_expires_when_it_is_no_longer_seen() {

@@ -28,14 +28,14 @@ use super::frame::{LinkClass, MessageKind};
 use super::net::{Net, PeerListener};
 use super::shared::{OutboundQueue, PoolState, QueuedMessage};
 use super::threads::NodeThreads;
-use crate::base::clock::Clock;
-use crate::base::limits::{PEER_HANDSHAKE_MS, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
-use crate::cluster::id::NodeId;
-use crate::hub::cluster::links::DialRequest;
-use crate::peer::transport::connections::PeerConnectionState;
-use crate::peer::transport::noise::{self, ClusterSecret, Secrets, Traffic};
-use crate::peer::transport::peer_error::PeerErrorCounters;
-use crate::peer::transport::{gateway, inbound, outbound};
+use crate::transport::connections::PeerConnectionState;
+use crate::transport::noise::{self, ClusterSecret, Secrets, Traffic};
+use crate::transport::peer_error::PeerErrorCounters;
+use crate::transport::{gateway, inbound, outbound};
+use larder_base::clock::Clock;
+use larder_base::limits::{PEER_HANDSHAKE_MS, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
+use larder_cluster::id::NodeId;
+use larder_hub::cluster::links::DialRequest;
 
 pub use super::shared::{Identity, LinkError, Occupant, RequestHandler};
 

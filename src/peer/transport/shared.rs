@@ -15,13 +15,13 @@ use super::net::{BoxFuture, Net};
 use super::noise::{ClusterSecret, DisconnectReason, Traffic};
 use super::peer_error::{PeerError, PeerErrorCounters};
 use super::threads::NodeThreads;
-use crate::base::clock::Clock;
-use crate::base::format::FormatLevels;
-use crate::base::lock::Mutex;
-use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
-use crate::hub::cluster::links::Link;
-use crate::peer::tick;
-use crate::peer::transport::noise::Secrets;
+use crate::tick;
+use crate::transport::noise::Secrets;
+use larder_base::clock::Clock;
+use larder_base::format::FormatLevels;
+use larder_base::lock::Mutex;
+use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder_hub::cluster::links::Link;
 
 /// Identity that this node presents to its peers. They get a new hello when it changes; name, id and
 /// incarnation never do.

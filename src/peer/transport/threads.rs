@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinSet};
 
-use crate::cluster::id::NodeId;
+use larder_cluster::id::NodeId;
 
 /// The runtimes of a node, each of which has one thread. Clones share them.
 #[derive(Clone)]

@@ -15,18 +15,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::rng::Rng;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::hub::clients::OutputBufferLimit;
-use crate::hub::persistence::{SavePace, SnapshotReceiver};
-use crate::persistence::save::{SaveOptions, write_snapshot_as};
-use crate::rdb::version::RdbVersion;
-use crate::rdb::{function_dump, value_dump};
-use crate::resp::reply::{Proto, Reply};
-use crate::store::capture::changed_keys::{ChangedKey, ChangedKeys, ChangesLost};
-use crate::store::capture::field_ttls::FieldTtlKeys;
-use crate::store::value::rdb::kind;
+use crate::save::{SaveOptions, write_snapshot_as};
+use larder_base::rng::Rng;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_hub::clients::OutputBufferLimit;
+use larder_hub::mailboxes::persistence::{SavePace, SnapshotReceiver};
+use larder_rdb::version::RdbVersion;
+use larder_rdb::{function_dump, value_dump};
+use larder_resp::reply::{Proto, Reply};
+use larder_store::capture::changed_keys::{ChangedKey, ChangedKeys, ChangesLost};
+use larder_store::capture::field_ttls::FieldTtlKeys;
+use larder_store::value::rdb::kind;
 
 /// Unsent bytes above which this thread waits for the client. It is also the longest frame.
 const UNSENT_MAX_BYTES: usize = 256 * 1024;

@@ -2,15 +2,15 @@
 
 use mlua::{Error, Lua, MultiValue, Value};
 
-use crate::script::c_api;
-use crate::script::convert::number_format::format_argument;
-use crate::script::failure::RaisedError;
-use crate::script::host_bridge::{HostBridge, HostRequest};
+use crate::c_api;
+use crate::convert::number_format::format_argument;
+use crate::failure::RaisedError;
+use crate::host_bridge::{HostBridge, HostRequest};
 
 const NO_ARGUMENT: &str = "Please specify at least one argument for this redis lib call";
 const BAD_ARGUMENT: &str = "Lua redis lib command arguments must be strings or integers";
 
-/// Makes the arguments of a function from [`create_for_command`](crate::script::callback::create_for_command) the
+/// Makes the arguments of a function from [`create_for_command`](crate::callback::create_for_command) the
 /// [request](HostBridge::request) of the bridge.
 ///
 /// # Errors

@@ -2,7 +2,7 @@
 
 use mlua::{Either, Error, IntoLua, Lua, LuaString, Table};
 
-use crate::resp::args::Args;
+use larder_resp::args::Args;
 
 /// A table with one string for each word.
 ///

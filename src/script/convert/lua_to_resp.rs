@@ -5,10 +5,10 @@
 
 use mlua::{BorrowedBytes, Function, Table, Value};
 
-use crate::base::clock::thread_cpu_ns;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::{Proto, Reply};
-use crate::script::convert::number_format::to_i64;
+use crate::convert::number_format::to_i64;
+use larder_base::clock::thread_cpu_ns;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::{Proto, Reply};
 
 /// Deepest nesting: an array counts 1, a map or set [`PAIRS_DEPTH`], as on Redis's Lua stack. Lower than the
 /// number of references to Lua values that mlua can hold.

@@ -1,7 +1,7 @@
 //! Doubles as text, for commands and as C's `printf("%.<digits>g")` writes them, and as integers, as C converts
 //! them.
 
-use crate::base::num::DoubleText;
+use larder_base::num::DoubleText;
 
 /// Significant digits that identify every double.
 const DIGITS_MAX: usize = 17;

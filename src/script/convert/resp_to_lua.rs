@@ -5,8 +5,8 @@
 
 use mlua::{Error, Lua, LuaString, Table, Value};
 
-use crate::base::num::{parse_f64, parse_i64};
-use crate::script::readonly_tables::error_table;
+use crate::readonly_tables::error_table;
+use larder_base::num::{parse_f64, parse_i64};
 
 /// Deepest nesting that is read. No command's reply comes near it.
 const DEPTH_MAX: usize = 64;

@@ -2,7 +2,7 @@
 
 use mlua::{Error, Lua, Table, Value};
 
-use crate::script::engine::CompiledCode;
+use crate::engine::CompiledCode;
 
 /// Functions that Rust code refers to. The first ones that an application uses get a place each.
 const REFERRED_MAX: usize = 8;

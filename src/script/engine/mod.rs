@@ -11,20 +11,20 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, IntoLua, Lua, LuaOptions, StdLib, Table, Value};
 
-use crate::resp::args::Args;
-use crate::resp::reply::{Proto, Reply};
-use crate::script::c_api;
-use crate::script::callback::{self, Collector};
-use crate::script::convert::keys_argv;
-use crate::script::convert::lua_to_resp::{self, PassOn};
-use crate::script::engine::code_table::CodeTable;
-use crate::script::failure::{self, CaughtError, Failure, RaisedError};
-use crate::script::host::{Host, ScriptAbort};
-use crate::script::host_bridge::HostBridge;
-use crate::script::lib;
-use crate::script::readonly_tables;
-use crate::script::redis_api;
-use crate::script::sandbox::{self, Sandbox, SandboxParts};
+use crate::c_api;
+use crate::callback::{self, Collector};
+use crate::convert::keys_argv;
+use crate::convert::lua_to_resp::{self, PassOn};
+use crate::engine::code_table::CodeTable;
+use crate::failure::{self, CaughtError, Failure, RaisedError};
+use crate::host::{Host, ScriptAbort};
+use crate::host_bridge::HostBridge;
+use crate::readonly_tables;
+use crate::redis_api;
+use crate::sandbox::{self, Sandbox, SandboxParts};
+use crate::stdlib;
+use larder_resp::args::Args;
+use larder_resp::reply::{Proto, Reply};
 
 /// Texts that Lua creates outside of a protected call (`resume_error` and `luaD_seterrorobj` in `ldo.c`). It would end the
 /// process if the memory limit refused them. They need no allocation while the registry holds them.
@@ -114,7 +114,7 @@ pub struct Engine {
     /// Called with the error that ends a script, before the stack is unwound.
     error_handler: Function,
     /// The `cjson` settings that scripts can change; reset after each run.
-    cjson_settings: Option<lib::cjson::DefaultSettings>,
+    cjson_settings: Option<stdlib::cjson::DefaultSettings>,
     environment: LuaEnvironment,
     /// Compiled scripts that the engine's owner wants to run again.
     pub scripts: CodeTable,
@@ -154,12 +154,12 @@ impl Engine {
         extend(&lua, &api)?;
         let error_handler = create_error_handler(&lua, &bridge)?;
         let libraries = vec![
-            ("cjson", lib::cjson::open(&lua)?),
-            ("cmsgpack", lib::cmsgpack::open(&lua)?),
-            ("struct", lib::structs::open(&lua)?),
-            ("bit", lib::bit::open(&lua)?),
+            ("cjson", stdlib::cjson::open(&lua)?),
+            ("cmsgpack", stdlib::cmsgpack::open(&lua)?),
+            ("struct", stdlib::structs::open(&lua)?),
+            ("bit", stdlib::bit::open(&lua)?),
         ];
-        let cjson_settings = lib::cjson::default_settings(&lua);
+        let cjson_settings = stdlib::cjson::default_settings(&lua);
         let parts = SandboxParts { bridge: &bridge, api: &api, libraries };
         let sandbox = sandbox::build(&lua, parts)?;
         let scripts = CodeTable::new(&lua)?;
@@ -168,9 +168,9 @@ impl Engine {
         lua.set_memory_limit(base_bytes + limit_bytes)?;
         bridge.limit_bytes.set(base_bytes + limit_bytes);
         bridge.collector.set_limit(limit_bytes);
-        lib::limit_output(&lua, limit_bytes);
+        stdlib::limit_output(&lua, limit_bytes);
         let own = Rc::clone(&bridge);
-        lib::set_interrupt_check(&lua, move |lua| own.checkpoint(lua));
+        stdlib::set_interrupt_check(&lua, move |lua| own.checkpoint(lua));
         c_api::set_hook(&lua)?;
         bridge.set_long_gc_pause(&lua, true);
         Ok(Self {
@@ -393,7 +393,7 @@ impl Engine {
             self.bridge.limit_bytes.set(self.base_bytes + limit_bytes);
             self.tainted |= self.lua.set_memory_limit(self.base_bytes + limit_bytes).is_err();
             self.bridge.collector.set_limit(limit_bytes);
-            lib::limit_output(&self.lua, limit_bytes);
+            stdlib::limit_output(&self.lua, limit_bytes);
         }
     }
 }

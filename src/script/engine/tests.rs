@@ -1,10 +1,10 @@
 //! Scripts on an engine without a server: results, errors, the sandbox, resource limits and stops.
 
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::reply::{Proto, Reply};
-use crate::script::engine::{Engine, LuaEnvironment, RunInput};
-use crate::script::failure::Failure;
-use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
+use crate::engine::{Engine, LuaEnvironment, RunInput};
+use crate::failure::Failure;
+use crate::host::{Host, ScriptAbort, ScriptLogLevel};
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::reply::{Proto, Reply};
 use std::cell::Cell;
 use std::io::IoSlice;
 

@@ -1,8 +1,8 @@
 //! Parses a library's first line: `#!<engine> name=<name>`. Words and quotes follow the rules of inline
 //! requests.
 
-use crate::resp::args::Args;
-use crate::resp::inline;
+use larder_resp::args::Args;
+use larder_resp::inline;
 
 /// Redis's error for an invalid name of a library or function.
 pub const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at \

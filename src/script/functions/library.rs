@@ -10,16 +10,16 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, Table, Value, Variadic};
 
-use crate::base::version::RedisVersion;
-use crate::script::callback;
-use crate::script::engine::code_table::CodeTable;
-use crate::script::engine::{CompiledCode, Engine, LuaEnvironment};
-use crate::script::failure::{Failure, RaisedError};
-use crate::script::functions::flags::ScriptFlags;
-use crate::script::functions::header;
-use crate::script::functions::header::LibraryError;
-use crate::script::host::Host;
-use crate::script::redis_api;
+use crate::callback;
+use crate::engine::code_table::CodeTable;
+use crate::engine::{CompiledCode, Engine, LuaEnvironment};
+use crate::failure::{Failure, RaisedError};
+use crate::functions::flags::ScriptFlags;
+use crate::functions::header;
+use crate::functions::header::LibraryError;
+use crate::host::Host;
+use crate::redis_api;
+use larder_base::version::RedisVersion;
 
 /// Source name of every library, as error messages show it.
 const SOURCE: &str = "@user_function";

@@ -19,15 +19,15 @@ use tokio::time::{Sleep, sleep};
 use tracing::info;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
-use crate::base::limits::{DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::REPLY_TOO_LARGE;
-use crate::config::Config;
-use crate::hub::clients::flag;
-use crate::hub::events::action::Cause;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::{Proto, Reply};
-use crate::server::connection::scratch::Scratch;
+use crate::connection::scratch::Scratch;
+use larder_base::limits::{DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::REPLY_TOO_LARGE;
+use larder_config::Config;
+use larder_hub::clients::flag;
+use larder_hub::events::action::Cause;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::{Proto, Reply};
 
 /// State of a connection whose client does not read.
 #[derive(Default)]

@@ -14,10 +14,10 @@
 
 use std::cell::{Cell, Ref, RefCell};
 
-use crate::base::limits::{
+use larder_base::limits::{
     BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_REQUESTS_MIN, BATCHING_RETRY_READS,
 };
-use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
+use larder_store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
 
 /// Range of a connection's input in the shared buffer.
 #[derive(Debug)]
@@ -131,7 +131,7 @@ impl ReadBatch {
 #[cfg(test)]
 mod tests {
     use super::{BatchedInput, PrefetchTarget, ReadBatch};
-    use crate::base::limits::{BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_RETRY_READS};
+    use larder_base::limits::{BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_RETRY_READS};
 
     fn add(batch: &ReadBatch, input: &[u8]) -> Option<BatchedInput> {
         batch.add(input, |_| PrefetchTarget::NONE)

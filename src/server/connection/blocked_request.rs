@@ -6,11 +6,11 @@ use std::task::Context;
 
 use tokio::time::Sleep;
 
-use crate::command::core::pending_wait::FillWait;
-use crate::command::core::session::Session;
-use crate::command::dispatch::blocking::{self, ParkedCommand};
-use crate::hub::Hub;
-use crate::hub::clients::blocked::{UnblockReason, WaitState, Waiter};
+use larder_command::core::pending_wait::FillWait;
+use larder_command::core::session::Session;
+use larder_command::dispatch::blocking::{self, ParkedCommand};
+use larder_hub::Hub;
+use larder_hub::clients::blocked::{UnblockReason, WaitState, Waiter};
 
 /// State of a blocked connection.
 pub struct BlockedRequest {

@@ -16,20 +16,20 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
-use crate::base::limits::MIGRATION_PAUSE_RETRY_MS;
-use crate::command::cluster::gateway::RemoteBlockingCommand;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::REPLY_TOO_LARGE;
-use crate::command::core::session::{Closing, ReplyMode, Session};
-use crate::command::dispatch::blocking::{self, ParkedCommand};
-use crate::command::dispatch::execute::{CommandOutcome, execute, record_timeout};
-use crate::hub::clients::blocked::{UnblockReason, WaitState};
-use crate::resp::args::OwnedArgs;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::server::connection::blocked_request::BlockedRequest;
-use crate::server::connection::held::hold;
-use crate::server::connection::scratch::{Scratch, reply_buffer};
+use crate::connection::blocked_request::BlockedRequest;
+use crate::connection::held::hold;
+use crate::connection::scratch::{Scratch, reply_buffer};
+use larder_base::limits::MIGRATION_PAUSE_RETRY_MS;
+use larder_command::cluster::gateway::RemoteBlockingCommand;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::REPLY_TOO_LARGE;
+use larder_command::core::session::{Closing, ReplyMode, Session};
+use larder_command::dispatch::blocking::{self, ParkedCommand};
+use larder_command::dispatch::execute::{CommandOutcome, execute, record_timeout};
+use larder_hub::clients::blocked::{UnblockReason, WaitState};
+use larder_resp::args::OwnedArgs;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 /// Maximum duration of a timer. Longer waits start another one.
 const TIMER_MAX_MS: u64 = 365 * 24 * 3600 * 1000;

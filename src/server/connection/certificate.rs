@@ -5,11 +5,11 @@ use std::io;
 use tracing::warn;
 
 use super::Connection;
-use crate::base::lock::Mutex;
-use crate::command::acl::login;
-use crate::command::core::context::WorkerLocal;
-use crate::config::choices::CertificateUser;
-use crate::config::tls;
+use larder_base::lock::Mutex;
+use larder_command::acl::login;
+use larder_command::core::context::WorkerLocal;
+use larder_config::choices::CertificateUser;
+use larder_config::tls;
 
 /// Logs the cause and the cure of a failed handshake, because the client gets only a code. Each cause is logged once,
 /// so that no client can fill the log.

@@ -6,11 +6,11 @@
 //! Two kinds of errors pass no connection. The listener counts those with which it rejects one, and a script counts those
 //! that it catches, as in Redis.
 
-use crate::command::core::context::WorkerLocal;
-use crate::hub::clients::{Client, flag};
-use crate::hub::cluster::counters::increment;
-use crate::resp::error::code_of;
-use crate::resp::reply::Reply;
+use larder_command::core::context::WorkerLocal;
+use larder_hub::clients::{Client, flag};
+use larder_hub::cluster::counters::increment;
+use larder_resp::error::code_of;
+use larder_resp::reply::Reply;
 
 /// Counts the new errors in the output that is about to be sent to `client`.
 #[cold]

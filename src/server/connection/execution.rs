@@ -8,23 +8,23 @@ use tokio::time::sleep;
 use tracing::info;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
-use crate::base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
-use crate::command::cluster::gateway::handle_message;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::Closing;
-use crate::command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
-use crate::resp::ahead::ScannedRequests;
-use crate::resp::args::Args;
-use crate::resp::long_input::LongInput;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::Reply;
-use crate::resp::request::{RequestLimits, Scan};
-use crate::server::connection::gateway::new_pipeline;
-use crate::server::connection::held::hold;
-use crate::server::connection::scratch::{Executor, Scratch, reply_buffer};
-use crate::server::gateway::GatewayContext;
-use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
-use crate::store::memory::arena::CELL_BYTES_MAX;
+use crate::connection::gateway::new_pipeline;
+use crate::connection::held::hold;
+use crate::connection::scratch::{Executor, Scratch, reply_buffer};
+use crate::gateway::GatewayContext;
+use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
+use larder_command::cluster::gateway::handle_message;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::session::Closing;
+use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
+use larder_resp::ahead::ScannedRequests;
+use larder_resp::args::Args;
+use larder_resp::long_input::LongInput;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::Reply;
+use larder_resp::request::{RequestLimits, Scan};
+use larder_store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
+use larder_store::memory::arena::CELL_BYTES_MAX;
 
 impl Connection {
     /// Executes requests from the connection's own buffer.

@@ -4,13 +4,13 @@
 use std::task::{Context, Waker};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
-use crate::base::slot::Slot;
-use crate::command::cluster::gateway::RemoteBlockingCommand;
-use crate::hub::clients::flag;
-use crate::resp::reply::Reply;
-use crate::server::connection::held::hold;
-use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
-use crate::server::gateway::{GatewayContext, Pipeline};
+use crate::connection::held::hold;
+use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
+use crate::gateway::{GatewayContext, Pipeline};
+use larder_base::slot::Slot;
+use larder_command::cluster::gateway::RemoteBlockingCommand;
+use larder_hub::clients::flag;
+use larder_resp::reply::Reply;
 
 /// Creates the pipeline of a connection. The connection has its waker from the first poll on.
 #[cold]

@@ -16,14 +16,14 @@ use std::sync::Arc;
 
 use tracing::info;
 
-use crate::base::limits::HELD_BATCHES_MAX;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::replicated_writes::AwaitedWrites;
-use crate::command::core::session::Session;
-use crate::hub::clients::Client;
-use crate::hub::replication::Replication;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::Reply;
+use larder_base::limits::HELD_BATCHES_MAX;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::replicated_writes::AwaitedWrites;
+use larder_command::core::session::Session;
+use larder_hub::clients::Client;
+use larder_hub::mailboxes::replication::Replication;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::Reply;
 
 /// Replies that wait for replicas, in order. They are in the connection's unsent output.
 #[derive(Debug, Default)]
@@ -128,15 +128,15 @@ mod tests {
     use std::sync::Arc;
 
     use super::{HeldReplies, UnknownOutcome};
-    use crate::base::limits::HELD_BATCHES_MAX;
-    use crate::base::slot::Slot;
-    use crate::cluster::id::NodeId;
-    use crate::command::core::replicated_writes::ReplicatedWrites;
-    use crate::hub::clients::{Client, signal};
-    use crate::hub::replication::{Replication, WritePosition};
-    use crate::resp::output::OutputMark;
-    use crate::resp::reply::{Proto, Reply};
-    use crate::store::key::ShardMap;
+    use larder_base::limits::HELD_BATCHES_MAX;
+    use larder_base::slot::Slot;
+    use larder_cluster::id::NodeId;
+    use larder_command::core::replicated_writes::ReplicatedWrites;
+    use larder_hub::clients::{Client, signal};
+    use larder_hub::mailboxes::replication::{Replication, WritePosition};
+    use larder_resp::output::OutputMark;
+    use larder_resp::reply::{Proto, Reply};
+    use larder_store::key::ShardMap;
 
     const NODES: [NodeId; 2] = [NodeId([1; 20]), NodeId([2; 20])];
 

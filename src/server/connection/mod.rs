@@ -26,8 +26,8 @@ mod held;
 mod movable;
 mod offload;
 mod read_buffer;
-pub(in crate::server) mod scratch;
-pub(in crate::server) mod transfer;
+pub(crate) mod scratch;
+pub(crate) mod transfer;
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -39,26 +39,26 @@ use std::task::{Context, Poll, Waker, ready};
 use tokio::time::Sleep;
 use tracing::debug;
 
-use crate::base::limits::{WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
-use crate::cluster::slot_table::ClientNetwork;
-use crate::command::acl::login;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::{GatewaySession, Origin, Session};
-use crate::hub::clients::{flag, signal};
-use crate::hub::events::action::Cause;
-use crate::hub::security::audit::AuditEvent;
-use crate::resp::reply::{Proto, Reply};
-use crate::server::gateway::Pipeline;
-use crate::server::net::listener::ListenerKind;
-use crate::server::net::stream::ClientStream;
-use crate::server::yield_task::yield_task;
+use crate::gateway::Pipeline;
+use crate::net::listener::ListenerKind;
+use crate::net::stream::ClientStream;
+use crate::yield_task::yield_task;
+use larder_base::limits::{WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
+use larder_cluster::slot_table::ClientNetwork;
+use larder_command::acl::login;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::session::{GatewaySession, Origin, Session};
+use larder_hub::clients::{flag, signal};
+use larder_hub::events::action::Cause;
+use larder_hub::security::audit::AuditEvent;
+use larder_resp::reply::{Proto, Reply};
 
-use crate::server::connection::backpressure::Backpressure;
-use crate::server::connection::batching::BatchedInput;
-use crate::server::connection::gateway::new_pipeline;
-use crate::server::connection::held::held_bytes;
-use crate::server::connection::movable::MovableState;
-use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
+use crate::connection::backpressure::Backpressure;
+use crate::connection::batching::BatchedInput;
+use crate::connection::gateway::new_pipeline;
+use crate::connection::held::held_bytes;
+use crate::connection::movable::MovableState;
+use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 
 /// One client with its socket, polled by a `ConnectionTask`.
 pub struct Connection {

@@ -1,11 +1,11 @@
 //! The state of a connection that moves with it to another thread ([`transfer`](super::transfer)).
 
 use super::ConnectionState;
-use crate::command::core::session::Session;
-use crate::resp::reply::{Proto, Reply};
-use crate::resp::request::Scanner;
-use crate::server::connection::blocked_request::BlockedRequest;
-use crate::server::connection::held::HeldReplies;
+use crate::connection::blocked_request::BlockedRequest;
+use crate::connection::held::HeldReplies;
+use larder_command::core::session::Session;
+use larder_resp::reply::{Proto, Reply};
+use larder_resp::request::Scanner;
 
 /// Session, buffers and waits of a connection. Only the timer of `blocked` belongs to a thread.
 pub(super) struct MovableState {

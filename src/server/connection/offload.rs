@@ -5,15 +5,15 @@ use std::mem;
 use std::sync::Arc;
 
 use super::Connection;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::pending_wait::TimeoutReply;
-use crate::command::core::session::Session;
-use crate::command::dispatch::blocking::ParkedCommand;
-use crate::hub::clients::blocked::{WaitState, Waiter};
-use crate::resp::args::OwnedArgs;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::server::connection::blocked_request::BlockedRequest;
+use crate::connection::blocked_request::BlockedRequest;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::pending_wait::TimeoutReply;
+use larder_command::core::session::Session;
+use larder_command::dispatch::blocking::ParkedCommand;
+use larder_hub::clients::blocked::{WaitState, Waiter};
+use larder_resp::args::OwnedArgs;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 impl Connection {
     /// Hands the request that was just executed to the script thread, or replies with an error if that thread has

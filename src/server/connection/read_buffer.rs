@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
-use crate::base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
-use crate::command::core::context::WorkerLocal;
-use crate::command::dispatch::prefetch::Access;
-use crate::hub::clients::Client;
-use crate::hub::events::action::Cause;
-use crate::resp::error::ProtocolError;
-use crate::server::connection::scratch::{Executor, Scratch, reply_buffer};
-use crate::store::index::prefetch::PrefetchTarget;
+use crate::connection::scratch::{Executor, Scratch, reply_buffer};
+use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
+use larder_command::core::context::WorkerLocal;
+use larder_command::dispatch::prefetch::Access;
+use larder_hub::clients::Client;
+use larder_hub::events::action::Cause;
+use larder_resp::error::ProtocolError;
+use larder_store::index::prefetch::PrefetchTarget;
 
 /// Room behind a long argument, for options such as `EX 3600`. Otherwise the buffer would have to grow once more.
 const OPTIONS_BYTES: usize = 128;

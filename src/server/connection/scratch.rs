@@ -8,20 +8,20 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use crate::base::limits::{READ_BYTES, UNSUBSCRIBE_BATCH};
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::subscriptions::Subscriptions;
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::pubsub::forward::Scope;
-use crate::metrics::workers::WorkerStats;
-use crate::resp::ahead::ScannedRequests;
-use crate::resp::reply::{Proto, Reply};
-use crate::server::connection::batching::ReadBatch;
-use crate::server::connection::transfer::ConnectionSlot;
-use crate::server::gateway::UpstreamPool;
-use crate::server::replacement::WorkerThread;
-use crate::server::worker::WorkerConfig;
+use crate::connection::batching::ReadBatch;
+use crate::connection::transfer::ConnectionSlot;
+use crate::gateway::UpstreamPool;
+use crate::replacement::WorkerThread;
+use crate::worker::WorkerConfig;
+use larder_base::limits::{READ_BYTES, UNSUBSCRIBE_BATCH};
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::subscriptions::Subscriptions;
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_hub::pubsub::forward::Scope;
+use larder_metrics::workers::WorkerStats;
+use larder_resp::ahead::ScannedRequests;
+use larder_resp::reply::{Proto, Reply};
 
 /// State shared by the tasks of one worker.
 pub struct WorkerContext {
@@ -29,18 +29,18 @@ pub struct WorkerContext {
     /// Borrowed by a connection for the time of one poll.
     pub scratch: RefCell<Scratch>,
     pub upstreams: Rc<UpstreamPool>,
-    pub(in crate::server) index: usize,
+    pub(crate) index: usize,
     /// Counters of this thread.
-    pub(in crate::server) stats: RefCell<Arc<WorkerStats>>,
-    pub(in crate::server) thread: WorkerThread,
+    pub(crate) stats: RefCell<Arc<WorkerStats>>,
+    pub(crate) thread: WorkerThread,
     /// The batch of `scratch`.
-    pub(in crate::server) batch: Rc<ReadBatch>,
+    pub(crate) batch: Rc<ReadBatch>,
     /// All connections in the order of the next check, which drops the closed ones.
-    pub(in crate::server) connections: RefCell<VecDeque<Weak<ConnectionSlot>>>,
+    pub(crate) connections: RefCell<VecDeque<Weak<ConnectionSlot>>>,
     /// Subscriptions of closed connections that are still being removed.
-    pub(in crate::server) ending_subscriptions: RefCell<VecDeque<(Arc<Client>, Subscriptions)>>,
+    pub(crate) ending_subscriptions: RefCell<VecDeque<(Arc<Client>, Subscriptions)>>,
     /// Messages from other nodes that are only partly delivered.
-    pub(in crate::server) undelivered: RefCell<Option<(Scope, Bytes)>>,
+    pub(crate) undelivered: RefCell<Option<(Scope, Bytes)>>,
 }
 
 impl WorkerContext {

@@ -20,13 +20,13 @@ use tracing::warn;
 use super::Connection;
 use super::blocking::wait_timer;
 use super::movable::MovableState;
-use crate::base::rng::Rng;
-use crate::command::dispatch::execute::close_session;
-use crate::hub::clients::Client;
-use crate::resp::reply::Reply;
-use crate::server::connection::scratch::{ClientGuard, WorkerContext};
-use crate::server::net::listener::{Handoff, HandoffOrigin};
-use crate::server::net::stream::ClientStream;
+use crate::connection::scratch::{ClientGuard, WorkerContext};
+use crate::net::listener::{Handoff, HandoffOrigin};
+use crate::net::stream::ClientStream;
+use larder_base::rng::Rng;
+use larder_command::dispatch::execute::close_session;
+use larder_hub::clients::Client;
+use larder_resp::reply::Reply;
 
 /// A connection, or nothing after it has moved to another thread.
 pub struct ConnectionSlot {

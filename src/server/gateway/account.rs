@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::hub::Hub;
-use crate::hub::clients::{Client, flag};
+use larder_hub::Hub;
+use larder_hub::clients::{Client, flag};
 
 /// Replies up to this length are never dropped, so a client always learns the result of a write.
 pub const SHORT_REPLY_BYTES: usize = 1024;

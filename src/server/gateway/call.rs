@@ -5,9 +5,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::Waker;
 
-use crate::base::limits::{GATEWAY_REPLY_GUESS_BYTES, GATEWAY_REPLY_RESET_BYTES};
-use crate::command::core::link::{REPLY_TOO_LARGE, Refusal};
-use crate::server::gateway::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
+use crate::gateway::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
+use larder_base::limits::{GATEWAY_REPLY_GUESS_BYTES, GATEWAY_REPLY_RESET_BYTES};
+use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 
 /// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client share it.
 pub struct ReplyNotifier {

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::Session;
-use crate::server::gateway::pool::UpstreamPool;
+use crate::gateway::pool::UpstreamPool;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::session::Session;
 
 /// Parts of the connection and its worker that the gateway needs.
 pub struct GatewayContext<'a> {

@@ -16,17 +16,17 @@ use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{interval, timeout};
 use tracing::debug;
 
-use crate::base::limits::{
+use crate::gateway::link::connect;
+use larder_base::limits::{
     GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_TICK_MS,
 };
-use crate::base::num::parse_u64;
-use crate::command::cluster::gateway::read_bulk;
-use crate::hub::Hub;
-use crate::hub::tracking::SlotLoss;
-use crate::hub::tracking::other_nodes::FeedKind;
-use crate::resp::args::OwnedArgs;
-use crate::resp::reply_framing::{ReplyFramer, split_elements};
-use crate::server::gateway::link::connect;
+use larder_base::num::parse_u64;
+use larder_command::cluster::gateway::read_bulk;
+use larder_hub::Hub;
+use larder_hub::tracking::SlotLoss;
+use larder_hub::tracking::other_nodes::FeedKind;
+use larder_resp::args::OwnedArgs;
+use larder_resp::reply_framing::{ReplyFramer, split_elements};
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 

@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::cluster::slot_table::Member;
-use crate::command::core::link::LinkMessage;
-use crate::command::core::session::Session;
-use crate::hub::Hub;
-use crate::server::net::link::LinkSocket;
+use crate::net::link::LinkSocket;
+use larder_cluster::slot_table::Member;
+use larder_command::core::link::LinkMessage;
+use larder_command::core::session::Session;
+use larder_hub::Hub;
 
 /// Opens a link to the member with this peer address. Fails if another process has the address.
 pub async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocket>> {

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use crate::base::limits::REQUEST_MAX_BYTES;
-use crate::command::cluster::gateway::handle_message;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::{REPLY_TOO_LARGE, Refusal};
-use crate::command::core::session::Session;
-use crate::command::dispatch::execute::{CommandOutcome, execute};
-use crate::command::transaction;
-use crate::hub::clients::{Client, flag};
-use crate::hub::events::action::Cause;
-use crate::resp::reply::{Proto, Reply};
-use crate::resp::reply_framing::ReplyFramer;
-use crate::resp::request::{RequestLimits, Scan, Scanner};
-use crate::server::gateway::account::PartReply;
-use crate::server::gateway::call::ReplyNotifier;
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::RequestPart;
+use crate::gateway::account::PartReply;
+use crate::gateway::call::ReplyNotifier;
+use crate::gateway::context::GatewayContext;
+use crate::gateway::pending::RequestPart;
+use larder_base::limits::REQUEST_MAX_BYTES;
+use larder_command::cluster::gateway::handle_message;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
+use larder_command::core::session::Session;
+use larder_command::dispatch::execute::{CommandOutcome, execute};
+use larder_command::transaction;
+use larder_hub::clients::{Client, flag};
+use larder_hub::events::action::Cause;
+use larder_resp::reply::{Proto, Reply};
+use larder_resp::reply_framing::ReplyFramer;
+use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Runs a part as a link to this node would. Returns `None` if the slot is not served here now.
 pub fn run_locally(

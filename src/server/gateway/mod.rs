@@ -52,11 +52,11 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
-pub use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::feeds::maintain_feeds;
-pub use crate::server::gateway::pipeline::Pipeline;
-pub use crate::server::gateway::pool::UpstreamPool;
+pub use crate::gateway::context::GatewayContext;
+use crate::gateway::feeds::maintain_feeds;
+pub use crate::gateway::pipeline::Pipeline;
+pub use crate::gateway::pool::UpstreamPool;
+use larder_base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
 
 /// Closes unused upstreams for as long as the worker runs. One worker of a node with a gateway also receives the
 /// invalidations of other nodes.

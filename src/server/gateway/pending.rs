@@ -6,20 +6,20 @@ use std::rc::Rc;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use crate::base::rng::Rng;
-use crate::base::slot::Slot;
-use crate::command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
-use crate::command::core::replicated_writes::AwaitedWrites;
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::resp::reply::Reply;
-use crate::server::gateway::account::{Account, Charge, PartReply};
-use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
-use crate::server::gateway::link::Caller;
-use crate::server::gateway::retry::check_hold;
-use crate::server::gateway::upstream::Upstream;
+use crate::gateway::account::{Account, Charge, PartReply};
+use crate::gateway::call::{ReplyNotifier, UpstreamCall};
+use crate::gateway::link::Caller;
+use crate::gateway::retry::check_hold;
+use crate::gateway::upstream::Upstream;
+use larder_base::rng::Rng;
+use larder_base::slot::Slot;
+use larder_command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
+use larder_command::core::replicated_writes::AwaitedWrites;
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_resp::reply::Reply;
 
 /// Approximate size of the message that precedes a part whose keys are cached.
 const TRACK_REQUEST_BYTES: usize = 80;

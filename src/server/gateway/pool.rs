@@ -11,10 +11,10 @@ use std::time::Duration;
 use ahash::RandomState;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
-use crate::cluster::slot_table::Member;
-use crate::hub::Hub;
-use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
+use crate::gateway::upstream::{Purpose, Upstream, UpstreamKey};
+use larder_base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
+use larder_cluster::slot_table::Member;
+use larder_hub::Hub;
 
 /// Part of `cluster-node-timeout` after which a read no longer waits for a silent upstream alone. A replica is asked after
 /// two such times.

@@ -11,22 +11,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::base::num::parse_u64;
-use crate::base::slot::Slot;
-use crate::command::acl;
-use crate::command::acl::check::AclRequest;
-use crate::command::cluster::gateway::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
-use crate::resp::error::Error;
-use crate::server::gateway::account::PartReply;
-use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::link::Caller;
-use crate::server::gateway::pending::{PartState, PendingRequest};
-use crate::server::gateway::pool::UpstreamPool;
-use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
+use crate::gateway::account::PartReply;
+use crate::gateway::call::{ReplyNotifier, UpstreamCall};
+use crate::gateway::context::GatewayContext;
+use crate::gateway::link::Caller;
+use crate::gateway::pending::{PartState, PendingRequest};
+use crate::gateway::pool::UpstreamPool;
+use crate::gateway::upstream::{Purpose, Upstream, UpstreamKey};
+use larder_base::num::parse_u64;
+use larder_base::slot::Slot;
+use larder_command::acl;
+use larder_command::acl::check::AclRequest;
+use larder_command::cluster::gateway::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
+use larder_resp::error::Error;
 
 /// Upstream for the blocking commands of one client.
 pub struct DedicatedUpstream {

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::io;
 
-use crate::base::limits::{GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES};
-use crate::command::core::link::REPLY_TOO_LARGE;
-use crate::resp::reply_framing::ReplyFramer;
+use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES};
+use larder_command::core::link::REPLY_TOO_LARGE;
+use larder_resp::reply_framing::ReplyFramer;
 
 /// Input that does not contain a complete reply yet.
 pub struct ReplyBuffer {

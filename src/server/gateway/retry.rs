@@ -1,19 +1,19 @@
 //! Retry policy: decides whether a failed part is held and sent again, or which error it gets.
 
-use crate::base::limits::GATEWAY_REDIRECTS_MAX;
-use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::Member;
-use crate::command::cluster::gateway::{Hold, MergeRule};
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::Refusal;
-use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
-use crate::resp::error::Error;
-use crate::resp::reply::Proto;
-use crate::server::gateway::account::PartReply;
-use crate::server::gateway::call::CallOutcome;
-use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::gateway::account::PartReply;
+use crate::gateway::call::CallOutcome;
+use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use larder_base::limits::GATEWAY_REDIRECTS_MAX;
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::Member;
+use larder_command::cluster::gateway::{Hold, MergeRule};
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::Refusal;
+use larder_hub::Hub;
+use larder_hub::cluster::counters::increment;
+use larder_resp::error::Error;
+use larder_resp::reply::Proto;
 
 /// Longest hold for a client that leaves. It has probably timed out, and a late write could undo a newer one of its next
 /// connection. But a client that only has nothing more to send must get through a migration.

@@ -4,15 +4,15 @@
 
 use std::rc::Rc;
 
-use crate::base::limits::REQUEST_MAX_BYTES;
-use crate::command::core::registry;
-use crate::command::core::spec::rules::ScriptSource;
-use crate::hub::Hub;
-use crate::hub::scripting::cache::ScriptDigest;
-use crate::resp::args::Args;
-use crate::resp::request::{RequestLimits, Scan, Scanner};
-use crate::server::gateway::call::ReplyNotifier;
-use crate::server::gateway::upstream::{ScriptKey, Upstream};
+use crate::gateway::call::ReplyNotifier;
+use crate::gateway::upstream::{ScriptKey, Upstream};
+use larder_base::limits::REQUEST_MAX_BYTES;
+use larder_command::core::registry;
+use larder_command::core::spec::rules::ScriptSource;
+use larder_hub::Hub;
+use larder_hub::scripting::cache::ScriptDigest;
+use larder_resp::args::Args;
+use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Sends the scripts that `requests` need, unless they were sent over this upstream before.
 /// `requests` must be complete.

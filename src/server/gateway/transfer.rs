@@ -16,19 +16,19 @@ use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
-use crate::base::slot::Slot;
-use crate::command::cluster::gateway::{
+use crate::gateway::account::{Charge, PartReply};
+use crate::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::gateway::pool::{UpstreamPool, Watcher};
+use crate::gateway::retry::{LEAVING_HOLD_MS, REPLY_LOST, check_hold};
+use crate::gateway::upstream::{Upstream, UpstreamKey};
+use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
+use larder_base::slot::Slot;
+use larder_command::cluster::gateway::{
     Hold, KeyTransfer, PartTarget, SourceValue, TIME_REQUEST, read_integer, read_time_ms,
 };
-use crate::command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE};
-use crate::hub::cluster::counters::increment;
-use crate::resp::reply::Proto;
-use crate::server::gateway::account::{Charge, PartReply};
-use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
-use crate::server::gateway::pool::{UpstreamPool, Watcher};
-use crate::server::gateway::retry::{LEAVING_HOLD_MS, REPLY_LOST, check_hold};
-use crate::server::gateway::upstream::{Upstream, UpstreamKey};
+use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE};
+use larder_hub::cluster::counters::increment;
+use larder_resp::reply::Proto;
 
 /// Time for which the copy is repeated while other clients change the source.
 const CHANGES_MAX_MS: u64 = 500;

@@ -39,25 +39,25 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::spawn_local;
 use tracing::debug;
 
-use crate::base::limits::{
+use crate::gateway::account::PartReply;
+use crate::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::gateway::link::{Caller, connect};
+use crate::gateway::reply_buffer::ReplyBuffer;
+use crate::net::link::LinkSocket;
+use crate::yield_task::yield_task;
+use larder_base::limits::{
     GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_RESPONSE_TIMEOUT_MS,
     GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS,
     GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN,
     WRITE_SLICES, YIELD_AFTER_READS,
 };
-use crate::base::slot::Slot;
-use crate::command::core::link::{LinkClient, LinkMessage, Refusal};
-use crate::hub::Hub;
-use crate::hub::scripting::cache::ScriptDigest;
-use crate::resp::args::OwnedArgs;
-use crate::resp::output::Output;
-use crate::resp::reply::Proto;
-use crate::server::gateway::account::PartReply;
-use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
-use crate::server::gateway::link::{Caller, connect};
-use crate::server::gateway::reply_buffer::ReplyBuffer;
-use crate::server::net::link::LinkSocket;
-use crate::server::yield_task::yield_task;
+use larder_base::slot::Slot;
+use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
+use larder_hub::Hub;
+use larder_hub::scripting::cache::ScriptDigest;
+use larder_resp::args::OwnedArgs;
+use larder_resp::output::Output;
+use larder_resp::reply::Proto;
 
 const HELLO_3: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";

@@ -8,11 +8,11 @@ use anyhow::{Context, bail};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-use crate::base::limits::{
+use larder_base::limits::{
     DESCRIPTORS_PER_RUNTIME, DESCRIPTORS_RESERVED, GATEWAY_LINKS_MAX, HTTP_CONNECTIONS_MAX,
 };
-use crate::config::Config;
-use crate::hub::Hub;
+use larder_config::Config;
+use larder_hub::Hub;
 
 /// Ensures descriptors for `maxclients` clients, now and at each CONFIG SET. Fails with a single line if none
 /// are left for clients.

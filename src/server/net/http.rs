@@ -33,16 +33,16 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-use crate::base::limits::{
+use crate::net::listener::{self, BoundListener};
+use crate::net::page;
+use crate::net::viewer::{HttpPeer, Refusal, Viewer};
+use larder_base::limits::{
     ACCEPT_BACKOFF_MS, HTTP_BACKLOG, HTTP_CONNECTION_MAX_MS, HTTP_CONNECTIONS_MAX, HTTP_HEADER_MAX_BYTES,
     HTTP_HEADERS_MAX,
 };
-use crate::config::Config;
-use crate::config::tls::TlsConfigs;
-use crate::hub::security::admission::Admission;
-use crate::server::net::listener::{self, BoundListener};
-use crate::server::net::page;
-use crate::server::net::viewer::{HttpPeer, Refusal, Viewer};
+use larder_config::Config;
+use larder_config::tls::TlsConfigs;
+use larder_hub::security::admission::Admission;
 
 /// Renders the metrics. Called for each request to `/metrics`, one at a time.
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
@@ -320,9 +320,9 @@ fn response(status: StatusCode, kind: HeaderValue, body: impl Into<Bytes>) -> Re
 #[cfg(test)]
 mod tests {
     use super::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource, ReadinessCheck};
-    use crate::base::limits::HTTP_CONNECTIONS_MAX;
-    use crate::config::types::BindAddress;
-    use crate::server::net::listener;
+    use crate::net::listener;
+    use larder_base::limits::HTTP_CONNECTIONS_MAX;
+    use larder_config::types::BindAddress;
     use std::io::{Read, Write};
     use std::net::{SocketAddr, TcpStream};
     use std::sync::Arc;

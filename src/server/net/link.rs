@@ -9,9 +9,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use crate::base::limits::{GATEWAY_READ_BYTES, PEER_READ_BYTES};
-use crate::hub::cluster::links::{Link, LinkCipher};
-use crate::server::net::transport::Transport;
+use crate::net::transport::Transport;
+use larder_base::limits::{GATEWAY_READ_BYTES, PEER_READ_BYTES};
+use larder_hub::cluster::links::{Link, LinkCipher};
 
 /// An encrypted link to or from another node. Written bytes need a flush. Only reads notice a new cluster secret.
 pub struct LinkSocket {

@@ -23,21 +23,21 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use crate::base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX, GATEWAY_LINKS_MAX};
-use crate::config::Config;
-use crate::config::types::BindAddress;
-use crate::hub::Hub;
-use crate::hub::clients::{Client, NewClient, flag};
-use crate::hub::cluster::links::Link;
-use crate::hub::security::admission::displace_stranger;
-use crate::hub::security::audit::AuditEvent;
-use crate::hub::security::entrance;
-use crate::resp::error::code_of;
-use crate::server::connection::transfer::MovedConnection;
-use crate::server::net::link::LinkSocket;
-use crate::server::net::stream::AcceptedSocket;
-use crate::server::net::tls::TlsSocket;
-use crate::server::worker::WorkerHandle;
+use crate::connection::transfer::MovedConnection;
+use crate::net::link::LinkSocket;
+use crate::net::stream::AcceptedSocket;
+use crate::net::tls::TlsSocket;
+use crate::worker::WorkerHandle;
+use larder_base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX, GATEWAY_LINKS_MAX};
+use larder_config::Config;
+use larder_config::types::BindAddress;
+use larder_hub::Hub;
+use larder_hub::clients::{Client, NewClient, flag};
+use larder_hub::cluster::links::Link;
+use larder_hub::security::admission::displace_stranger;
+use larder_hub::security::audit::AuditEvent;
+use larder_hub::security::entrance;
+use larder_resp::error::code_of;
 
 /// Bound socket that does not accept yet.
 #[derive(Debug)]
@@ -193,10 +193,7 @@ fn bind_optional_port(
 }
 
 /// Binds the same addresses again after an aborted shutdown.
-pub(in crate::server) fn rebind(
-    addresses: &[SocketAddr],
-    config: &Config,
-) -> anyhow::Result<Vec<BoundListener>> {
+pub(crate) fn rebind(addresses: &[SocketAddr], config: &Config) -> anyhow::Result<Vec<BoundListener>> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
     for &address in addresses {
@@ -209,7 +206,7 @@ pub(in crate::server) fn rebind(
     Ok(bound)
 }
 
-pub(in crate::server) fn bind_one(
+pub(crate) fn bind_one(
     bind_address: BindAddress,
     port: u16,
     backlog: i32,
@@ -614,8 +611,8 @@ fn set_keepalive(socket: &SockRef<'_>, keepalive_s: u64) {
 #[cfg(test)]
 mod tests {
     use super::{BoundListener, bind};
-    use crate::config::Config;
-    use crate::config::types::{BindAddress, FileMode};
+    use larder_config::Config;
+    use larder_config::types::{BindAddress, FileMode};
     use std::os::unix::fs::PermissionsExt;
 
     fn config(bind: &[&str]) -> Config {

@@ -11,9 +11,9 @@ use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::base::limits::CLOSE_DISCARD_MAX;
-use crate::server::net::link::LinkSocket;
-use crate::server::net::tls::{TlsSocket, plain_end};
+use crate::net::link::LinkSocket;
+use crate::net::tls::{TlsSocket, plain_end};
+use larder_base::limits::CLOSE_DISCARD_MAX;
 
 /// Accepted socket on its way to a worker; non-blocking.
 #[derive(Debug)]

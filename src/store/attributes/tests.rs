@@ -4,22 +4,22 @@ use super::{
     ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf, CacheTag, Freshness, TAG_BYTES_MAX, TAG_LINK_BYTES,
     TAGS_MAX,
 };
-use crate::base::slot::slot_of;
-use crate::store::db::{Db, ExpiryUpdate};
-use crate::store::entry::Metadata;
-use crate::store::eviction::policy::Policy;
-use crate::store::index::purge::PurgeVisitor;
-use crate::store::key::{Key, ShardMap};
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::CELL_BYTES_MAX;
-use crate::store::put::NewValue;
-use crate::store::transfer::digest::EntryDigest;
-use crate::store::transfer::export::SlotExport;
-use crate::store::transfer::import::SlotImport;
-use crate::store::transfer::record::PART_BYTES;
-use crate::store::transfer::send_buffer::SendBuffer;
-use crate::store::transfer::tests::{START_MS, deliver, keyspace, migrating_slots, send_all, set};
+use crate::db::{Db, ExpiryUpdate};
+use crate::entry::Metadata;
+use crate::eviction::policy::Policy;
+use crate::index::purge::PurgeVisitor;
+use crate::key::{Key, ShardMap};
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::CELL_BYTES_MAX;
+use crate::put::NewValue;
+use crate::transfer::digest::EntryDigest;
+use crate::transfer::export::SlotExport;
+use crate::transfer::import::SlotImport;
+use crate::transfer::record::PART_BYTES;
+use crate::transfer::send_buffer::SendBuffer;
+use crate::transfer::tests::{START_MS, deliver, keyspace, migrating_slots, send_all, set};
+use larder_base::slot::slot_of;
 
 const COST_MS: u16 = 70;
 const STALE_SECONDS: u32 = 60;

@@ -3,10 +3,10 @@
 //! The replica gets the current value of each such key, not the commands. So the snapshot needs no common moment for
 //! all slots, and a key that changes often is sent once. One replica at a time can follow.
 
-use crate::store::capture::records::put_attributes;
-use crate::store::keyspace::Keyspace;
-use crate::store::transfer::dirty_keys::DirtyKeys;
-use crate::store::value::rdb::{self, Dialect};
+use crate::capture::records::put_attributes;
+use crate::keyspace::Keyspace;
+use crate::transfer::dirty_keys::DirtyKeys;
+use crate::value::rdb::{self, Dialect};
 
 /// Keys that one step reads.
 const KEYS_PER_STEP: usize = 64;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::base::text::counted;
+use larder_base::text::counted;
 
 /// Keys that are named, and the bytes of a name that are shown.
 const NAMES_MAX: usize = 10;

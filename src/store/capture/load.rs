@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 
-use crate::store::capture::records::KeyMeta;
-use crate::store::db::{Db, access_clock};
-use crate::store::entry::Metadata;
-use crate::store::key::Key;
-use crate::store::keyspace::{Keyspace, OutOfMemory};
-use crate::store::put::NewValue;
+use crate::capture::records::KeyMeta;
+use crate::db::{Db, access_clock};
+use crate::entry::Metadata;
+use crate::key::Key;
+use crate::keyspace::{Keyspace, OutOfMemory};
+use crate::put::NewValue;
 
 /// Keys that are stored under one hold of a shard's lock.
 pub const LOADED_PER_STEP: usize = 256;

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 
 use ahash::RandomState;
 
-use crate::store::capture::records::RecordBuffer;
-use crate::store::local_slot::LocalSlot;
-use crate::store::value::rdb::{Dialect, StepStart};
+use crate::capture::records::RecordBuffer;
+use crate::local_slot::LocalSlot;
+use crate::value::rdb::{Dialect, StepStart};
 
 /// Old states of keys, in bytes, from which writers wait for the walk.
 pub(super) const PRESERVED_WAIT_BYTES: usize = 4 << 20;
@@ -19,7 +19,7 @@ const PRESERVED_MAX_SHARE: usize = 4;
 
 /// One slot of one database; see the module.
 #[derive(Debug, Default)]
-pub(in crate::store) struct OpenSlot {
+pub(crate) struct OpenSlot {
     pub(super) slot: LocalSlot,
     pub(super) dialect: Dialect,
     /// Unix time at which the slot was opened. Keys that had expired by then are left out.
@@ -39,7 +39,7 @@ pub(in crate::store) struct OpenSlot {
     pub(super) preserved: RecordBuffer,
     pub(super) preserved_max_bytes: usize,
     /// The database was replaced, or the memory is used up. The snapshot cannot be completed.
-    pub(in crate::store) is_broken: bool,
+    pub(crate) is_broken: bool,
 }
 
 impl OpenSlot {

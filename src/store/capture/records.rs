@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 
-use crate::store::attributes::{Attributes, Freshness};
-use crate::store::capture::field_ttls::FieldTtlKeys;
-use crate::store::entry::{FREQUENCY_MAX, Queue};
-use crate::store::value::rdb::{self, kind, opcode};
+use crate::attributes::{Attributes, Freshness};
+use crate::capture::field_ttls::FieldTtlKeys;
+use crate::entry::{FREQUENCY_MAX, Queue};
+use crate::value::rdb::{self, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses, and is left out.
 const COUNTER_NEW: u8 = 5;
@@ -49,13 +49,13 @@ impl KeyMeta<'_> {
     }
 
     /// The counter for an entry in this queue, with this frequency.
-    pub(in crate::store) fn counter_of(queue: Queue, frequency: u8) -> Option<u8> {
+    pub(crate) fn counter_of(queue: Queue, frequency: u8) -> Option<u8> {
         let counter = frequency + if queue == Queue::Main { COUNTER_MAIN } else { COUNTER_NEW };
         Some(counter).filter(|counter| *counter != COUNTER_NEW)
     }
 
     /// The reverse of [`Self::counter_of`], for any counter.
-    pub(in crate::store) fn queue_and_frequency(&self) -> (Queue, u8) {
+    pub(crate) fn queue_and_frequency(&self) -> (Queue, u8) {
         match self.counter.unwrap_or(COUNTER_NEW) {
             counter @ COUNTER_MAIN.. => (Queue::Main, FREQUENCY_MAX.min(counter - COUNTER_MAIN)),
             counter => (Queue::Small, counter.saturating_sub(COUNTER_NEW)),
@@ -69,7 +69,7 @@ pub struct RecordBuffer {
     chunks: Vec<Bytes>,
     chunk_bytes: usize,
     /// The bytes after the chunks.
-    pub(in crate::store) tail: Vec<u8>,
+    pub(crate) tail: Vec<u8>,
     /// Number of keys since the buffer was created.
     pub keys: u64,
     /// The hashes with field TTLs among them.
@@ -140,7 +140,7 @@ impl RecordBuffer {
     }
 
     /// Appends a key with a long string.
-    pub(in crate::store) fn push_shared(&mut self, meta: KeyMeta<'_>, key: &[u8], string: Bytes) {
+    pub(crate) fn push_shared(&mut self, meta: KeyMeta<'_>, key: &[u8], string: Bytes) {
         self.push(meta, key, |out| {
             out.push(kind::STRING);
             rdb::put_length(out, string.len() as u64);
@@ -149,7 +149,7 @@ impl RecordBuffer {
     }
 
     /// Moves the items of `other`, which selects no database, behind these.
-    pub(in crate::store) fn append(&mut self, other: Self) {
+    pub(crate) fn append(&mut self, other: Self) {
         self.keys += other.keys;
         self.field_ttl_keys.merge(other.field_ttl_keys);
         for chunk in other.chunks.into_iter().chain([other.tail.into()]) {

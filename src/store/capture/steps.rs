@@ -4,16 +4,16 @@
 //! steps, in which it must not change. Commands that write it [wait](Db::delays_write). A write that cannot wait, as
 //! in a script, encodes the rest itself.
 
-use crate::store::capture::open_slot::{OpenSlot, PRESERVED_WAIT_BYTES};
-use crate::store::capture::records::{KeyMeta, RecordBuffer};
-use crate::store::cpu;
-use crate::store::db::Db;
-use crate::store::entry::{self, Metadata};
-use crate::store::index::KeyHash;
-use crate::store::key::Key;
-use crate::store::memory::arena::Handle;
-use crate::store::value::Value;
-use crate::store::value::rdb::{self, Dialect, StepStart};
+use crate::capture::open_slot::{OpenSlot, PRESERVED_WAIT_BYTES};
+use crate::capture::records::{KeyMeta, RecordBuffer};
+use crate::cpu;
+use crate::db::Db;
+use crate::entry::{self, Metadata};
+use crate::index::KeyHash;
+use crate::key::Key;
+use crate::memory::arena::Handle;
+use crate::value::Value;
+use crate::value::rdb::{self, Dialect, StepStart};
 
 const STEP_BYTES: usize = 128 * 1024;
 /// A step ends with a bucket of the index, so most steps take one bucket.
@@ -33,7 +33,7 @@ pub(super) enum SlotProgress {
 impl Db {
     /// Saves the old state of a key if a snapshot still needs it. Call it before each change of the key.
     #[inline]
-    pub(in crate::store) fn before_change(&mut self, hashed: KeyHash, handle: Option<Handle>) {
+    pub(crate) fn before_change(&mut self, hashed: KeyHash, handle: Option<Handle>) {
         if self.has_open_slot() {
             self.preserve(hashed, handle);
         }
@@ -41,7 +41,7 @@ impl Db {
 
     /// As [`Self::before_change`], for the removal of a key.
     #[inline]
-    pub(in crate::store) fn before_removal(&mut self, hashed: KeyHash, handle: Handle) {
+    pub(crate) fn before_removal(&mut self, hashed: KeyHash, handle: Handle) {
         if self.has_open_slot() {
             self.preserve_removed(hashed, handle);
         }
@@ -55,7 +55,7 @@ impl Db {
     }
 
     #[inline]
-    pub(in crate::store) fn has_open_slot(&self) -> bool {
+    pub(crate) fn has_open_slot(&self) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.open_slot.is_some())
     }
 

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::rng::Rng;
-use crate::store::capture::changed_keys::{ChangedKeys, ChangesLost};
-use crate::store::capture::records::RecordBuffer;
-use crate::store::capture::walk::{SnapshotWalk, WalkInterrupted, WalkStep};
-use crate::store::collections::EditOutcome;
-use crate::store::db::{Db, ExpiryUpdate, NewString};
-use crate::store::eviction::policy::Policy;
-use crate::store::key::ShardMap;
-use crate::store::keyspace::Keyspace;
-use crate::store::value::Thresholds;
-use crate::store::value::digest::of_value;
-use crate::store::value::rdb::{self, Dialect, RdbReader, kind, opcode};
-use crate::store::value::set::Set;
+use crate::capture::changed_keys::{ChangedKeys, ChangesLost};
+use crate::capture::records::RecordBuffer;
+use crate::capture::walk::{SnapshotWalk, WalkInterrupted, WalkStep};
+use crate::collections::EditOutcome;
+use crate::db::{Db, ExpiryUpdate, NewString};
+use crate::eviction::policy::Policy;
+use crate::key::ShardMap;
+use crate::keyspace::Keyspace;
+use crate::value::Thresholds;
+use crate::value::digest::of_value;
+use crate::value::rdb::{self, Dialect, RdbReader, kind, opcode};
+use crate::value::set::Set;
+use larder_base::rng::Rng;
 
 /// Keys of the slot under test in each of two databases. They need several steps.
 const KEYS: u64 = 6_000;

@@ -1,15 +1,15 @@
 //! The walk of a snapshot over all slots in ascending order, so on a cluster node the databases 1 to 15 come last. One
 //! walk runs at a time.
 
-use crate::base::slot::Slot;
-use crate::store::capture::field_ttls::FieldTtlKeys;
-use crate::store::capture::open_slot::OpenSlot;
-use crate::store::capture::records::RecordBuffer;
-use crate::store::capture::steps::SlotProgress;
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
-use crate::store::shard::Shard;
-use crate::store::value::rdb::Dialect;
+use crate::capture::field_ttls::FieldTtlKeys;
+use crate::capture::open_slot::OpenSlot;
+use crate::capture::records::RecordBuffer;
+use crate::capture::steps::SlotProgress;
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use crate::shard::Shard;
+use crate::value::rdb::Dialect;
+use larder_base::slot::Slot;
 
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

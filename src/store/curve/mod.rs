@@ -16,12 +16,12 @@ mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::lock::Mutex;
-use crate::store::curve::forecast::{Forecast, Obstacle, Prediction, ReadTotals, Setup};
-use crate::store::curve::simulation::{Read, Stored};
-use crate::store::curve::table::KeyId;
-use crate::store::db::{Db, Found};
-use crate::store::eviction::policy::Policy;
+use crate::curve::forecast::{Forecast, Obstacle, Prediction, ReadTotals, Setup};
+use crate::curve::simulation::{Read, Stored};
+use crate::curve::table::KeyId;
+use crate::db::{Db, Found};
+use crate::eviction::policy::Policy;
+use larder_base::lock::Mutex;
 
 /// Memory of an entry in the eviction queues and ghosts, which [`Db::entry_bytes`] leaves out.
 const QUEUE_BYTES: usize = 8;
@@ -54,7 +54,7 @@ impl SampledKey {
 
 /// The state of the real cache at a tick.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct RealCache {
+pub(crate) struct RealCache {
     pub limit_bytes: u64,
     pub policy: Policy,
     /// The part of the limit that is left for the entries of the node's own slots.
@@ -126,7 +126,7 @@ impl Curve {
     }
 
     /// Follows the real cache. The simulations begin again after a change of the limit or the policy.
-    pub(in crate::store) fn tick(&self, real: RealCache, now_ms: u64) {
+    pub(crate) fn tick(&self, real: RealCache, now_ms: u64) {
         let setup = Setup { limit_bytes: real.limit_bytes, policy: real.policy };
         let mut forecast = self.forecast.lock();
         if forecast.setup != setup {

@@ -4,9 +4,9 @@
 //! FAST 2015). So a larger simulated cache samples fewer of its keys, and all are about equally exact.
 
 use super::table::{KeyId, Place, TABLE_BYTES_PER_KEY, Table};
-use crate::store::entry::{FREQUENCY_MAX, Queue};
-use crate::store::eviction::decisions::{Candidate, Decisions, MAIN, SMALL};
-use crate::store::eviction::policy::Policy;
+use crate::entry::{FREQUENCY_MAX, Queue};
+use crate::eviction::decisions::{Candidate, Decisions, MAIN, SMALL};
+use crate::eviction::policy::Policy;
 
 /// Most memory for each key of the table's capacity. Ghosts take up to 4.5 bytes while they are resized.
 pub(super) const BYTES_PER_KEY: usize = TABLE_BYTES_PER_KEY + 5;

@@ -1,7 +1,7 @@
 //! The keys of one simulation: a hash table with chains, whose entries are also linked into the two queues.
 
-use crate::store::entry::Queue;
-use crate::store::eviction::decisions::{MAIN, SMALL};
+use crate::entry::Queue;
+use crate::eviction::decisions::{MAIN, SMALL};
 
 /// The position of an entry in its table.
 pub(super) type Place = u16;

@@ -1,21 +1,21 @@
 //! The decisions of [S3-FIFO](super::s3fifo), apart from its queues. The simulations of
-//! [`curve`](crate::store::curve) have other queues, and make the same decisions.
+//! [`curve`](crate::curve) have other queues, and make the same decisions.
 
 use super::ghost::GhostQueue;
-use crate::store::entry::Queue;
+use crate::entry::Queue;
 
 const SHARE_MIN: f64 = 0.01;
 const SHARE_MAX: f64 = 0.90;
 const SHARE_START: f64 = 0.10;
 
 /// Index of the small queue in arrays with a value for each queue.
-pub(in crate::store) const SMALL: usize = 0;
+pub(crate) const SMALL: usize = 0;
 /// Index of the main queue.
-pub(in crate::store) const MAIN: usize = 1;
+pub(crate) const MAIN: usize = 1;
 
 /// The oldest entry of a queue, which eviction examines.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct Candidate {
+pub(crate) struct Candidate {
     pub is_in_small: bool,
     pub frequency: u8,
     pub bytes: usize,
@@ -23,7 +23,7 @@ pub(in crate::store) struct Candidate {
 
 /// The ghosts and the adaptive share of one pair of queues.
 #[derive(Debug)]
-pub(in crate::store) struct Decisions {
+pub(crate) struct Decisions {
     small_ghost: GhostQueue,
     main_ghost: GhostQueue,
     /// Target share of the small queue, in bytes.

@@ -12,8 +12,8 @@
 //! cell that is reused within the same segment may have a *duplicate* handle, which ages its entry once. A
 //! segment's stale handles number at most half of its entries, plus [`STALE_MIN`] and its duplicates.
 
-use crate::store::entry::{self, Queue};
-use crate::store::memory::arena::{Arena, Handle};
+use crate::entry::{self, Queue};
+use crate::memory::arena::{Arena, Handle};
 
 /// Least capacity of a segment, in handles.
 const SEGMENT_HANDLES_MIN: usize = 64;
@@ -100,7 +100,7 @@ impl FifoSegment {
 
 /// A FIFO queue of entries; see the module.
 #[derive(Debug)]
-pub(in crate::store) struct Fifo {
+pub(crate) struct Fifo {
     /// The queue's name in entry headers.
     queue: Queue,
     /// By segment number. Vacant segments hold no handles.
@@ -114,7 +114,7 @@ pub(in crate::store) struct Fifo {
 }
 
 impl Fifo {
-    pub(in crate::store) fn new(queue: Queue) -> Self {
+    pub(crate) fn new(queue: Queue) -> Self {
         let segments = Vec::new();
         let vacant = Vec::new();
         Self {
@@ -128,17 +128,17 @@ impl Fifo {
         }
     }
 
-    pub(in crate::store) fn entries(&self) -> usize {
+    pub(crate) fn entries(&self) -> usize {
         self.entries
     }
 
     /// Heap memory in bytes.
-    pub(in crate::store) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.handle_bytes + self.segments.capacity() * size_of::<FifoSegment>() + self.vacant.capacity()
     }
 
     /// Appends an entry that is in no queue.
-    pub(in crate::store) fn push(&mut self, arena: &mut Arena, handle: Handle) {
+    pub(crate) fn push(&mut self, arena: &mut Arena, handle: Handle) {
         if self
             .segments
             .get(self.youngest as usize)
@@ -157,7 +157,7 @@ impl Fifo {
     }
 
     /// Follows an entry of this queue that moved to another cell with its header.
-    pub(in crate::store) fn relocated(&mut self, arena: &Arena, handle: Handle) {
+    pub(crate) fn relocated(&mut self, arena: &Arena, handle: Handle) {
         let queue = self.queue;
         let segment_id = entry::segment_id(arena.cell(handle));
         self.edit_segment(segment_id, |segment| {
@@ -167,7 +167,7 @@ impl Fifo {
     }
 
     /// Removes an entry from this queue.
-    pub(in crate::store) fn remove(&mut self, arena: &mut Arena, handle: Handle) {
+    pub(crate) fn remove(&mut self, arena: &mut Arena, handle: Handle) {
         let cell = arena.cell_mut(handle);
         let queue = self.queue;
         let segment_id = entry::segment_id(cell);
@@ -189,7 +189,7 @@ impl Fifo {
     }
 
     /// Reads the oldest entry. The caller must remove it from the queue at once, because its handle is consumed.
-    pub(in crate::store) fn oldest(&mut self, arena: &Arena) -> Option<Handle> {
+    pub(crate) fn oldest(&mut self, arena: &Arena) -> Option<Handle> {
         let queue = self.queue;
         let segment_id = self.oldest;
         let segment = self.segments.get_mut(segment_id as usize)?;
@@ -289,7 +289,7 @@ impl Fifo {
 
     /// Recounts everything and returns the entries; for tests.
     #[cfg(test)]
-    pub(in crate::store) fn validate(&self, arena: &Arena) -> Vec<Handle> {
+    pub(crate) fn validate(&self, arena: &Arena) -> Vec<Handle> {
         let mut all = Vec::new();
         assert_eq!(self.handle_bytes, self.segments.iter().map(FifoSegment::bytes).sum::<usize>());
         let mut segment_id = self.oldest;
@@ -324,9 +324,9 @@ fn belongs_to(cell: &[u8], queue: Queue, segment_id: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{Fifo, SEGMENTS_MAX, STALE_MIN};
-    use crate::base::rng::Rng;
-    use crate::store::entry::{self, Queue};
-    use crate::store::memory::arena::{Arena, Handle};
+    use crate::entry::{self, Queue};
+    use crate::memory::arena::{Arena, Handle};
+    use larder_base::rng::Rng;
 
     /// Allocates an entry that is in no queue, with the number at its end.
     fn entry_of(arena: &mut Arena, number: u32) -> Handle {

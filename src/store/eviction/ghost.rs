@@ -95,7 +95,7 @@ fn fingerprint(hash: u64) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::GhostQueue;
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     #[test]
     fn recent_keys_are_remembered_and_old_ones_forgotten() {

@@ -22,13 +22,13 @@ use smallvec::SmallVec;
 
 use super::db::{Db, footprint};
 use super::entry::{self, Queue};
-use crate::base::rng::Rng;
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
-use crate::store::index::prefetch::PREFETCHED_KEYS_MAX;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::Handle;
-use crate::store::observe::events::KeyEvent;
+use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo::{EvictionSlice, Stop};
+use crate::index::prefetch::PREFETCHED_KEYS_MAX;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
+use crate::observe::events::KeyEvent;
+use larder_base::rng::Rng;
 
 /// Entries that one slice of the queue rebuild visits at most.
 const REQUEUED_PER_SLICE: usize = 1024;
@@ -185,25 +185,25 @@ impl Db {
     /// Whether this node may evict an entry with this expiration, unless it is pinned. If this
     /// node is a replica of it, only the primary evicts.
     #[inline]
-    pub(in crate::store) fn is_evictable(&self, slot: LocalSlot, expires_at_ms: Option<u64>) -> bool {
+    pub(crate) fn is_evictable(&self, slot: LocalSlot, expires_at_ms: Option<u64>) -> bool {
         (!self.policy.is_volatile() || expires_at_ms.is_some()) && !self.is_followed(slot)
     }
 
     /// As [`Db::is_evictable`], for an existing entry.
-    pub(in crate::store) fn is_handle_evictable(&self, handle: Handle) -> bool {
+    pub(crate) fn is_handle_evictable(&self, handle: Handle) -> bool {
         (!self.policy.is_volatile() || self.handle_expires_at_ms(handle).is_some())
             && !self.is_handle_followed(handle)
             && !self.is_pinned(handle)
     }
 
     /// Whether an entry is in a followed slot. The slot is computed only if this node follows any.
-    pub(in crate::store) fn is_handle_followed(&self, handle: Handle) -> bool {
+    pub(crate) fn is_handle_followed(&self, handle: Handle) -> bool {
         self.follows_any()
             && self.is_followed(self.shard_map.slot_in_shard(self.shard_map.slot_of(self.key_of(handle))))
     }
 
     /// Adds or removes an entry from the eviction queues, which have exactly the evictable entries.
-    pub(in crate::store) fn update_queue_membership(&mut self, handle: Handle, bytes: usize) {
+    pub(crate) fn update_queue_membership(&mut self, handle: Handle, bytes: usize) {
         self.update_queue(handle, bytes, Queue::Small);
     }
 
@@ -306,13 +306,13 @@ impl Db {
 
 #[cfg(test)]
 mod tests {
-    use crate::store::db::{ExpiryUpdate, NewString};
-    use crate::store::entry::{self, FREQUENCY_MAX};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::eviction::s3fifo::{CANDIDATES_MAX, EvictionSlice};
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
-    use crate::store::shard::Shard;
+    use crate::db::{ExpiryUpdate, NewString};
+    use crate::entry::{self, FREQUENCY_MAX};
+    use crate::eviction::policy::Policy;
+    use crate::eviction::s3fifo::{CANDIDATES_MAX, EvictionSlice};
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
+    use crate::shard::Shard;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const ENTRIES: usize = 10_000;

@@ -1,7 +1,7 @@
 //! Pinned keys: those with the rule `EVICT no`.
 //!
 //! The rules alone decide whether a key may be evicted, so a change of them holds at once, also for existing keys. The
-//! header of a pinned entry names [`Queue::Pinned`](crate::store::entry::Queue), which only counts bytes. After a change
+//! header of a pinned entry names [`Queue::Pinned`](crate::entry::Queue), which only counts bytes. After a change
 //! of the rules, the queue rebuild corrects the headers, and with them the count.
 //!
 //! Pinned keys may fill a share of `maxmemory`. The copies of other nodes' keys count, too, so a replica has as much less
@@ -10,12 +10,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use crate::base::rules::lookup::{RuleSet, RuleTable};
-use crate::store::db::Db;
-use crate::store::entry::{self, Queue};
-use crate::store::keyspace::Keyspace;
-use crate::store::memory::arena::Handle;
-use crate::store::shard::Shard;
+use crate::db::Db;
+use crate::entry::{self, Queue};
+use crate::keyspace::Keyspace;
+use crate::memory::arena::Handle;
+use crate::shard::Shard;
+use larder_base::rules::lookup::{RuleSet, RuleTable};
 
 /// The share of `maxmemory` for pinned keys. With half, a node that has used it up still has room for the copies of
 /// another such node.
@@ -25,7 +25,7 @@ const UNPUBLISHED_BYTES_MAX: i64 = 1024;
 
 /// The pinned keys of all shards.
 #[derive(Debug, Default)]
-pub(in crate::store) struct PinnedTotal {
+pub(crate) struct PinnedTotal {
     /// Whether a rule has `EVICT no`.
     has_rule: AtomicBool,
     bytes: AtomicI64,
@@ -59,7 +59,7 @@ impl Keyspace {
         self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64, 0)
     }
 
-    pub(in crate::store) fn exceeds_share(&self, added_bytes: u64, slack_bytes: u64) -> bool {
+    pub(crate) fn exceeds_share(&self, added_bytes: u64, slack_bytes: u64) -> bool {
         let share_bytes = self.limit_bytes() / 100 * PINNED_PERCENT_MAX + slack_bytes;
         self.limit_bytes() != 0
             && self.evicts()
@@ -69,7 +69,7 @@ impl Keyspace {
 
 impl Shard {
     /// Gives the database at an index of `dbs` the rules for its number.
-    pub(in crate::store) fn pass_rules(&mut self, index: usize) {
+    pub(crate) fn pass_rules(&mut self, index: usize) {
         if let (Some(rules), Some(db)) = (&self.rules, &mut self.dbs[index]) {
             db.set_rules(rules.of_db(self.first_db + index));
         }
@@ -77,7 +77,7 @@ impl Shard {
 
     /// Corrects the total by the change of this shard's pinned bytes, unless that is small.
     #[inline(never)]
-    pub(in crate::store) fn publish_pinned_bytes(&mut self, total: &PinnedTotal) {
+    pub(crate) fn publish_pinned_bytes(&mut self, total: &PinnedTotal) {
         let bytes = self.dbs().map(|(_, db)| db.queues.pinned_bytes()).sum::<usize>() as i64;
         let change = bytes - self.published_pinned_bytes.unwrap_or(0);
         if change.abs() >= UNPUBLISHED_BYTES_MAX || change != 0 && bytes == 0 {
@@ -99,7 +99,7 @@ impl Db {
 
     /// Whether an entry has the rule `EVICT no`.
     #[inline]
-    pub(in crate::store) fn is_pinned(&self, handle: Handle) -> bool {
+    pub(crate) fn is_pinned(&self, handle: Handle) -> bool {
         self.pins_any && self.has_pinning_rule(handle)
     }
 
@@ -125,13 +125,13 @@ impl Db {
 mod tests {
     use std::sync::Arc;
 
-    use crate::base::rules::definition::parse_lines;
-    use crate::base::rules::lookup::{Rule, RuleSet};
-    use crate::store::db::{ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::eviction::s3fifo::EvictionSlice;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::db::{ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::eviction::s3fifo::EvictionSlice;
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
+    use larder_base::rules::definition::parse_lines;
+    use larder_base::rules::lookup::{Rule, RuleSet};
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const KEYS: usize = 2000;

@@ -17,13 +17,13 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::store::eviction::decisions::{MAIN, SMALL};
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
-use crate::store::keyspace::Keyspace;
-use crate::store::keyspace::guard::ShardGuard;
-use crate::store::shard::Shard;
-use crate::store::shard_set::{AtomicShardSet, ShardSet};
+use crate::eviction::decisions::{MAIN, SMALL};
+use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo::{EvictionSlice, Stop};
+use crate::keyspace::Keyspace;
+use crate::keyspace::guard::ShardGuard;
+use crate::shard::Shard;
+use crate::shard_set::{AtomicShardSet, ShardSet};
 
 /// Rounds in which eviction passes once through a queue. With more, writers would leave their own shard more often.
 const ROUNDS_PER_PASS: i64 = 8;
@@ -31,7 +31,7 @@ const ROUNDS_PER_PASS: i64 = 8;
 /// The present rounds of both queues; see the module.
 #[derive(Debug)]
 #[repr(align(128))]
-pub(in crate::store) struct Rounds {
+pub(crate) struct Rounds {
     /// Round 0 has no quotas, so all shards report before the first eviction.
     numbers: [AtomicU64; 2],
     /// The shards that have spent their quota.
@@ -50,14 +50,14 @@ struct Report {
 
 /// A shard's quota for one queue.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Quota {
+pub(crate) struct Quota {
     round: u64,
     /// Negative if the last entry was larger than the rest of the quota.
     bytes: i64,
 }
 
 impl Rounds {
-    pub(in crate::store) fn new(shards: usize) -> Self {
+    pub(crate) fn new(shards: usize) -> Self {
         Self {
             numbers: Default::default(),
             spent: Default::default(),
@@ -67,7 +67,7 @@ impl Rounds {
     }
 
     /// Publishes how far a shard's small queues are from their share.
-    pub(in crate::store) fn report_surplus(&self, shard: &ShardGuard<'_>) {
+    pub(crate) fn report_surplus(&self, shard: &ShardGuard<'_>) {
         let surplus: f64 = shard.dbs().map(|(_, db)| db.queues.small_surplus_bytes()).sum();
         let surplus = if shard.policy.uses_queues() { surplus as i64 } else { 0 };
         self.reports[shard.number()].small_surplus_bytes.store(surplus, Ordering::Relaxed);
@@ -153,7 +153,7 @@ impl Shard {
 }
 
 /// The search for victims on behalf of one write.
-pub(in crate::store) struct VictimSearch<'a> {
+pub(crate) struct VictimSearch<'a> {
     keyspace: &'a Keyspace,
     /// The writer's shard.
     own: usize,
@@ -169,13 +169,13 @@ pub(in crate::store) struct VictimSearch<'a> {
 
 impl<'a> VictimSearch<'a> {
     #[inline]
-    pub(in crate::store) fn new(keyspace: &'a Keyspace, own: usize) -> Self {
+    pub(crate) fn new(keyspace: &'a Keyspace, own: usize) -> Self {
         let busy = keyspace.reserved_shards();
         Self { keyspace, own, is_own_spent: false, busy, empty: [ShardSet::EMPTY; 2], hot: ShardSet::EMPTY }
     }
 
     /// Whether the search has skipped busy shards.
-    pub(in crate::store) fn has_skipped_shards(&self) -> bool {
+    pub(crate) fn has_skipped_shards(&self) -> bool {
         !self.busy.is_empty()
     }
 
@@ -184,7 +184,7 @@ impl<'a> VictimSearch<'a> {
     ///
     /// A slice that finds only accessed entries evicts one of them if it `is_last`, or if no other shard is left.
     #[inline]
-    pub(in crate::store) fn run_slice(
+    pub(crate) fn run_slice(
         &mut self,
         bytes: i64,
         is_last: bool,
@@ -282,11 +282,11 @@ mod tests {
     use std::cell::Cell;
     use std::ops::Range;
 
-    use crate::base::slot::slot_of;
-    use crate::store::db::ExpiryUpdate;
-    use crate::store::eviction::policy::Policy;
-    use crate::store::keyspace::Keyspace;
-    use crate::store::transfer::tests::{START_MS, keyspace, set};
+    use crate::db::ExpiryUpdate;
+    use crate::eviction::policy::Policy;
+    use crate::keyspace::Keyspace;
+    use crate::transfer::tests::{START_MS, keyspace, set};
+    use larder_base::slot::slot_of;
 
     const VALUE: [u8; 4096] = [b'v'; 4096];
     const HOUR_MS: u64 = 3_600_000;

@@ -13,11 +13,11 @@
 
 use super::decisions::{Candidate, Decisions, MAIN, SMALL};
 use super::fifo::Fifo;
-use crate::store::entry::{self, Queue};
-use crate::store::memory::arena::{Arena, Handle};
+use crate::entry::{self, Queue};
+use crate::memory::arena::{Arena, Handle};
 
 /// Entries that one slice of eviction examines at most, for all its victims together.
-pub(in crate::store) const CANDIDATES_MAX: usize = 1024;
+pub(crate) const CANDIDATES_MAX: usize = 1024;
 
 /// Estimated bytes of a pinned entry in the index and the expiry index.
 const PINNED_INDEX_BYTES: usize = 12;
@@ -30,7 +30,7 @@ pub struct EvictionSlice {
     pub(super) examined: usize,
     pub evicted: usize,
     /// Bytes that the next eviction frees, as far as one batch of victims goes. With 0 it has one victim.
-    pub(in crate::store) wanted_bytes: usize,
+    pub(crate) wanted_bytes: usize,
     /// The only queue to evict from; `None` leaves the choice to the share of the small queue.
     pub(super) queue: Option<usize>,
     /// Bytes of entries that the slice may still examine in each queue.
@@ -40,12 +40,12 @@ pub struct EvictionSlice {
     /// Whether an exhausted slice rather evicts nothing than an entry that was accessed.
     pub(super) spares_accessed: bool,
     /// The bound that has ended the slice.
-    pub(in crate::store) stop: Option<Stop>,
+    pub(crate) stop: Option<Stop>,
 }
 
 /// A bound that ends a slice although entries may be evicted.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) enum Stop {
+pub(crate) enum Stop {
     /// The quota of this queue is spent.
     Quota(usize),
     /// The next victim expires at this Unix time, after the deadline.
@@ -74,12 +74,12 @@ impl EvictionSlice {
     }
 
     /// Ends the slice after its next victim.
-    pub(in crate::store) fn exhaust(&mut self) {
+    pub(crate) fn exhaust(&mut self) {
         self.examined = CANDIDATES_MAX;
     }
 
     /// Counts an entry that is kept; false if the slice may examine no more.
-    pub(in crate::store) fn count_examined(&mut self) -> bool {
+    pub(crate) fn count_examined(&mut self) -> bool {
         if self.is_exhausted() {
             return false;
         }

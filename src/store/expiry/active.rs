@@ -4,15 +4,15 @@
 //! A replica removes the expired keys of its primary's slots on its own, which saves their removals in the stream.
 //! It does so late: until then the primary may have prolonged a key, and that change may still be on its way.
 
-use crate::store::db::Db;
-use crate::store::expiry::stale;
-use crate::store::index::bucket::ShrinkMode;
-use crate::store::index::prefetch::REMOVALS_MAX;
-use crate::store::memory::arena::Handle;
+use crate::db::Db;
+use crate::expiry::stale;
+use crate::index::bucket::ShrinkMode;
+use crate::index::prefetch::REMOVALS_MAX;
+use crate::memory::arena::Handle;
 
 /// Expired entries removed under one hold of a shard's lock: about 10 µs. More would not stay in the cache between
 /// the steps of [`Db::prepare_removals`].
-pub(in crate::store) const EXPIRED_PER_SLICE: usize = REMOVALS_MAX;
+pub(crate) const EXPIRED_PER_SLICE: usize = REMOVALS_MAX;
 
 impl Db {
     /// Removes up to `max` expired entries, or marks them as stale, and returns their number.
@@ -30,7 +30,7 @@ impl Db {
 
     /// As [`Db::expire`], but keeps entries of followed slots until `delay_ms` after their expiration. Returns
     /// whether more remain.
-    pub(in crate::store) fn expire_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
+    pub(crate) fn expire_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
         if self.expire(now_ms.saturating_sub(delay_ms), max) == max {
             return true;
         }

@@ -4,8 +4,8 @@
 //! expiry index is a quarter smaller. Sizes are counted in the allocator's size classes, and the capacity stays
 //! near the length: a set that shrank by a quarter can release the rest.
 
-use crate::store::memory::arena::Handle;
-use crate::store::memory::size_class::size_class;
+use crate::memory::arena::Handle;
+use crate::memory::size_class::size_class;
 
 /// Bytes of a narrow handle.
 const NARROW: usize = 3;
@@ -22,16 +22,16 @@ const _: () = assert!(size_class(HandleSet::MAX * WIDE) == HandleSet::MAX * WIDE
 
 /// A packed set of handles.
 #[derive(Debug, Default)]
-pub(in crate::store) struct HandleSet {
+pub(crate) struct HandleSet {
     bytes: Vec<u8>,
     wide: bool,
 }
 
 impl HandleSet {
     /// Largest capacity that growth allocates in advance.
-    pub(in crate::store) const MAX: usize = 256;
+    pub(crate) const MAX: usize = 256;
 
-    pub(in crate::store) fn from_slice(handles: &[Handle]) -> Self {
+    pub(crate) fn from_slice(handles: &[Handle]) -> Self {
         let wide = handles.iter().any(|handle| handle.bits() >= NARROW_MAX);
         let mut set = Self { bytes: Vec::new(), wide };
         set.bytes.reserve_exact(size_class(handles.len() * set.width()));
@@ -42,32 +42,32 @@ impl HandleSet {
     }
 
     #[inline]
-    pub(in crate::store) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() / self.width()
     }
 
-    pub(in crate::store) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
     /// Allocated bytes, by the allocator's size class.
     #[inline]
-    pub(in crate::store) fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         if self.bytes.capacity() == 0 { 0 } else { size_class(self.bytes.capacity()) }
     }
 
     /// The handle at a position.
-    pub(in crate::store) fn get(&self, at: usize) -> Handle {
+    pub(crate) fn get(&self, at: usize) -> Handle {
         read(&self.bytes[at * self.width()..][..self.width()])
     }
 
-    pub(in crate::store) fn iter(&self) -> impl Iterator<Item = Handle> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Handle> + '_ {
         self.bytes.chunks_exact(self.width()).map(read)
     }
 
     /// Adds a handle, which must not be in the set. Returns the growth of [`HandleSet::heap_bytes`].
     #[inline]
-    pub(in crate::store) fn push(&mut self, handle: Handle) -> usize {
+    pub(crate) fn push(&mut self, handle: Handle) -> usize {
         let must_widen = handle.bits() >= NARROW_MAX && !self.wide;
         let is_full = self.bytes.len() + self.width() > self.bytes.capacity();
         let grown_bytes = if must_widen || is_full { self.make_room(must_widen) } else { 0 };
@@ -103,7 +103,7 @@ impl HandleSet {
 
     /// Removes a handle; false if it is absent.
     #[inline]
-    pub(in crate::store) fn remove(&mut self, handle: Handle) -> bool {
+    pub(crate) fn remove(&mut self, handle: Handle) -> bool {
         if self.wide { self.remove_of_width::<WIDE>(handle) } else { self.remove_of_width::<NARROW>(handle) }
     }
 
@@ -123,27 +123,27 @@ impl HandleSet {
 
     /// Whether [`HandleSet::shrink_to_fit`] would release memory: a quarter is unused, or half where size classes
     /// are coarse.
-    pub(in crate::store) fn is_sparse(&self) -> bool {
+    pub(crate) fn is_sparse(&self) -> bool {
         let used = self.bytes.len();
         let room = self.bytes.capacity();
         room > GROWTH_MIN_BYTES && used <= if room <= COARSE_BYTES { room / 2 } else { room / 4 * 3 }
     }
 
     /// Releases capacity beyond the length's size class.
-    pub(in crate::store) fn shrink_to_fit(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         let wanted = if self.bytes.is_empty() { 0 } else { size_class(self.bytes.len()) };
         self.bytes.shrink_to(wanted);
     }
 
     /// Moves the last `count` handles, which must exist, into `out`. The capacity stays.
-    pub(in crate::store) fn take_last(&mut self, count: usize, out: &mut Vec<Handle>) {
+    pub(crate) fn take_last(&mut self, count: usize, out: &mut Vec<Handle>) {
         let from = self.bytes.len() - count * self.width();
         out.extend(self.bytes[from..].chunks_exact(self.width()).map(read));
         self.bytes.truncate(from);
     }
 
     /// Removes the handles for which `keep` is false.
-    pub(in crate::store) fn retain(&mut self, mut keep: impl FnMut(Handle) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(Handle) -> bool) {
         let width = self.width();
         let mut kept = 0;
         for at in (0..self.bytes.len()).step_by(width) {
@@ -159,7 +159,7 @@ impl HandleSet {
     }
 
     /// Removes all handles and releases the memory.
-    pub(in crate::store) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
@@ -179,7 +179,7 @@ fn read(bytes: &[u8]) -> Handle {
 #[cfg(test)]
 mod tests {
     use super::{HandleSet, NARROW_MAX};
-    use crate::store::memory::arena::Handle;
+    use crate::memory::arena::Handle;
 
     fn numbers(set: &HandleSet) -> Vec<u32> {
         let mut numbers: Vec<u32> = set.iter().map(Handle::bits).collect();

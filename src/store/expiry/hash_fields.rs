@@ -4,15 +4,15 @@
 //! the change, [`Db::reindex_fields`] after it. For entries that are no hashes, this costs one look at the entry's
 //! kind.
 
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::db::Db;
-use crate::store::entry::{self, EntryKind};
-use crate::store::expiry::{ExpiryIndex, Selection};
-use crate::store::memory::arena::{Arena, Handle};
-use crate::store::memory::object::ObjectTable;
-use crate::store::observe::events::KeyEvent;
-use crate::store::value::hash::{Hash, HashRef};
-use crate::store::value::{Collection, PackedEncoding, Value};
+use crate::collections::{EditOutcome, KeyOutcome};
+use crate::db::Db;
+use crate::entry::{self, EntryKind};
+use crate::expiry::{ExpiryIndex, Selection};
+use crate::memory::arena::{Arena, Handle};
+use crate::memory::object::ObjectTable;
+use crate::observe::events::KeyEvent;
+use crate::value::hash::{Hash, HashRef};
+use crate::value::{Collection, PackedEncoding, Value};
 
 /// Hashes that one slice visits at most.
 const HASHES_PER_SLICE: usize = 16;
@@ -52,7 +52,7 @@ fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
 impl Db {
     /// When the first field of an entry's hash expires, in Unix ms; `None` if no field does.
     #[inline]
-    pub(in crate::store) fn next_field_expiry_ms(&self, handle: Handle) -> Option<u64> {
+    pub(crate) fn next_field_expiry_ms(&self, handle: Handle) -> Option<u64> {
         next_field_expiry_ms(&self.arena, &self.objects, handle)
     }
 
@@ -64,7 +64,7 @@ impl Db {
     /// Updates the index for an entry that was stored, edited or moved. `old_ms` is what
     /// [`Db::next_field_expiry_ms`] returned for `old` before the change.
     #[inline]
-    pub(in crate::store) fn reindex_fields(&mut self, old: Handle, old_ms: Option<u64>, new: Handle) {
+    pub(crate) fn reindex_fields(&mut self, old: Handle, old_ms: Option<u64>, new: Handle) {
         let new_ms = self.next_field_expiry_ms(new);
         if (old_ms, new_ms) != (None, None) && (old, old_ms) != (new, new_ms) {
             self.move_in_field_index(old, old_ms, new, new_ms);
@@ -84,7 +84,7 @@ impl Db {
 
     /// Removes an entry from the index. `expires_at_ms` is the result of [`Db::next_field_expiry_ms`].
     #[inline]
-    pub(in crate::store) fn unindex_fields(&mut self, handle: Handle, expires_at_ms: Option<u64>) {
+    pub(crate) fn unindex_fields(&mut self, handle: Handle, expires_at_ms: Option<u64>) {
         if let Some(expires_at_ms) = expires_at_ms {
             self.has_changed = true;
             self.field_expiry.remove(expires_at_ms, handle);
@@ -100,7 +100,7 @@ impl Db {
     }
 
     /// As [`Db::expire_fields`], but keeps fields in followed slots until `delay_ms` after their expiration.
-    pub(in crate::store) fn expire_fields_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
+    pub(crate) fn expire_fields_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
         self.expire_fields(now_ms.saturating_sub(delay_ms), max)
             || self.expire_found_fields(now_ms, max, |db| db.search_own_hash(now_ms))
     }
@@ -172,7 +172,7 @@ impl Db {
     }
 
     #[cfg(test)]
-    pub(in crate::store) fn validate_fields(&self, handles: impl Iterator<Item = Handle>) {
+    pub(crate) fn validate_fields(&self, handles: impl Iterator<Item = Handle>) {
         self.field_expiry
             .validate(|handle| self.next_field_expiry_ms(handle).expect("a field with an expiration"));
         let with_ttl = handles.filter(|&handle| self.next_field_expiry_ms(handle).is_some()).count();
@@ -182,7 +182,7 @@ impl Db {
 
 impl ExpiryIndex {
     /// All entries.
-    pub(in crate::store) fn handles(&self) -> impl Iterator<Item = Handle> {
+    pub(crate) fn handles(&self) -> impl Iterator<Item = Handle> {
         self.sets.values().flat_map(|set| set.iter())
     }
 
@@ -196,14 +196,14 @@ impl ExpiryIndex {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::base::rng::Rng;
-    use crate::store::collections::EditOutcome;
-    use crate::store::db::{Db, ExpiryUpdate};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::observe::events::KeyEvent;
-    use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-    use crate::store::value::{Thresholds, ValueRef};
+    use crate::collections::EditOutcome;
+    use crate::db::{Db, ExpiryUpdate};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::observe::events::KeyEvent;
+    use crate::value::hash::{FieldExpiryUpdate, Hash};
+    use crate::value::{Thresholds, ValueRef};
+    use larder_base::rng::Rng;
 
     const START_MS: u64 = 1_800_000_000_000;
 

@@ -20,8 +20,8 @@ pub(super) mod stale;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use crate::store::expiry::handle_set::HandleSet;
-use crate::store::memory::arena::Handle;
+use crate::expiry::handle_set::HandleSet;
+use crate::memory::arena::Handle;
 
 /// Two neighbouring sets are merged if they hold at most this many handles together.
 const MERGE_MAX: usize = 160;
@@ -361,8 +361,8 @@ impl ExpiryIndex {
 #[cfg(test)]
 mod tests {
     use super::ExpiryIndex;
-    use crate::base::rng::Rng;
-    use crate::store::memory::arena::Handle;
+    use crate::memory::arena::Handle;
+    use larder_base::rng::Rng;
 
     #[test]
     fn random_operations_match_a_sorted_set() {

@@ -7,19 +7,19 @@
 //!
 //! The mark is the state of one node. An entry that arrives from another node or a snapshot has none.
 
-use crate::store::attributes::{Freshness, window_end_ms};
-use crate::store::db::{Db, Found};
-use crate::store::entry;
-use crate::store::index::KeyHash;
-use crate::store::index::bucket::ShrinkMode;
-use crate::store::key::Key;
-use crate::store::memory::arena::Handle;
-use crate::store::observe::change::{Change, Edit, KeyState};
-use crate::store::observe::events::KeyEvent;
+use crate::attributes::{Freshness, window_end_ms};
+use crate::db::{Db, Found};
+use crate::entry;
+use crate::index::KeyHash;
+use crate::index::bucket::ShrinkMode;
+use crate::key::Key;
+use crate::memory::arena::Handle;
+use crate::observe::change::{Change, Edit, KeyState};
+use crate::observe::events::KeyEvent;
 
 /// The deadline of the entry in a cell, in Unix ms; `None` if it has no expiration.
 #[inline]
-pub(in crate::store) fn deadline_ms(cell: &[u8], origin_ms: u64) -> Option<u64> {
+pub(crate) fn deadline_ms(cell: &[u8], origin_ms: u64) -> Option<u64> {
     let expires_at_ms = entry::expires_at_ms(cell, origin_ms)?;
     if entry::is_marked_stale(cell) {
         return Some(window_end_ms(expires_at_ms, entry::attributes(cell).stale_seconds()));
@@ -29,7 +29,7 @@ pub(in crate::store) fn deadline_ms(cell: &[u8], origin_ms: u64) -> Option<u64> 
 
 impl Db {
     #[inline(always)]
-    pub(in crate::store) fn freshness(&self, handle: Handle, now_ms: u64) -> Freshness {
+    pub(crate) fn freshness(&self, handle: Handle, now_ms: u64) -> Freshness {
         Freshness::of(
             self.handle_expires_at_ms(handle),
             || self.attributes_at(handle).stale_seconds(),
@@ -55,7 +55,7 @@ impl Db {
     }
 
     /// Finds the key's entry if it is fresh or stale, as a copy of the slot needs it.
-    pub(in crate::store) fn peek_unexpired(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
+    pub(crate) fn peek_unexpired(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
         self.peek(key).filter(|found| self.freshness(found.handle, now_ms) != Freshness::Expired)
     }
 
@@ -77,13 +77,13 @@ impl Db {
     }
 
     #[inline]
-    pub(in crate::store) fn deadline_ms(&self, handle: Handle) -> Option<u64> {
+    pub(crate) fn deadline_ms(&self, handle: Handle) -> Option<u64> {
         deadline_ms(self.arena.cell(handle), self.expiry_origin_ms)
     }
 
     /// Marks or removes an entry that is not fresh, ahead of the active expiry.
     #[cold]
-    pub(in crate::store) fn expire_found(&mut self, hashed: KeyHash, found: Found, now_ms: u64) {
+    pub(crate) fn expire_found(&mut self, hashed: KeyHash, found: Found, now_ms: u64) {
         if let Some(deadline_ms) = self.deadline_ms(found.handle)
             && deadline_ms <= now_ms
         {
@@ -93,13 +93,7 @@ impl Db {
     }
 
     /// Marks or removes an entry whose deadline has passed, and which is no longer in the expiry index.
-    pub(in crate::store) fn pass_deadline(
-        &mut self,
-        hashed: KeyHash,
-        found: Found,
-        now_ms: u64,
-        mode: ShrinkMode,
-    ) {
+    pub(crate) fn pass_deadline(&mut self, hashed: KeyHash, found: Found, now_ms: u64, mode: ShrinkMode) {
         let handle = self.handle(found);
         let ends_ttl = !entry::is_marked_stale(self.arena.cell(handle));
         // In a hidden slot, the slot's owner counts the key.

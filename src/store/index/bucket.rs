@@ -11,9 +11,9 @@
 
 use smallvec::SmallVec;
 
-use crate::store::cpu::{self, TAGS_PER_MATCH};
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::{Arena, ArenaFull, CELL_BYTES_MAX, Handle};
+use crate::cpu::{self, TAGS_PER_MATCH};
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::{Arena, ArenaFull, CELL_BYTES_MAX, Handle};
 
 /// Bytes of an entry in a bucket: tag and handle.
 const BUCKET_ENTRY_BYTES: usize = 6;
@@ -31,25 +31,25 @@ const CHURN_MAX: usize = 3;
 
 /// The place in the index that refers to a bucket.
 #[derive(Clone, Copy)]
-pub(in crate::store) struct BucketOwner {
-    pub(in crate::store) slot: LocalSlot,
+pub(crate) struct BucketOwner {
+    pub(crate) slot: LocalSlot,
     /// Number of the branch in the slot's directory, or [`BucketOwner::NO_BRANCH`].
-    pub(in crate::store) branch: u32,
+    pub(crate) branch: u32,
 }
 
-const _: () = assert!(crate::base::slot::SLOT_COUNT <= 1 << u16::BITS);
+const _: () = assert!(larder_base::slot::SLOT_COUNT <= 1 << u16::BITS);
 
 /// A packed array of (tag, handle) in the arena: head, `capacity` tags, `capacity` handles.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct Bucket {
+pub(crate) struct Bucket {
     /// The bucket's cell in the arena.
-    pub(in crate::store) handle: Handle,
-    pub(in crate::store) len: u16,
+    pub(crate) handle: Handle,
+    pub(crate) len: u16,
 }
 
 /// How soon a removal releases unused capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::store) enum ShrinkMode {
+pub(crate) enum ShrinkMode {
     /// Shrinks the bucket soon; for single removals.
     Eager,
     /// Shrinks the bucket once more than half of it is unused; for mass removals, in which the next ones would
@@ -59,10 +59,10 @@ pub(in crate::store) enum ShrinkMode {
 
 impl BucketOwner {
     /// Marks the only bucket of a hash slot.
-    pub(in crate::store) const NO_BRANCH: u32 = u32::MAX;
+    pub(crate) const NO_BRANCH: u32 = u32::MAX;
 
     /// Reads the owner of the bucket at `cell`.
-    pub(in crate::store) fn read(arena: &Arena, cell: Handle) -> Self {
+    pub(crate) fn read(arena: &Arena, cell: Handle) -> Self {
         let bytes = arena.cell(cell);
         let slot = LocalSlot::from_le_bytes([bytes[1], bytes[2]]);
         let branch = match bytes[0] {
@@ -89,19 +89,19 @@ impl BucketOwner {
 
 impl Bucket {
     /// An empty bucket, without memory.
-    pub(in crate::store) const EMPTY: Self = Self { handle: Handle::NONE, len: 0 };
+    pub(crate) const EMPTY: Self = Self { handle: Handle::NONE, len: 0 };
 
-    pub(in crate::store) fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         self.len as usize
     }
 
     /// Entries that fit without reallocation.
-    pub(in crate::store) fn capacity(self, arena: &Arena) -> usize {
+    pub(crate) fn capacity(self, arena: &Arena) -> usize {
         capacity_of(arena.cell(self.handle))
     }
 
     /// Allocates an empty bucket for `entries`.
-    pub(in crate::store) fn with_room(
+    pub(crate) fn with_room(
         arena: &mut Arena,
         owner: BucketOwner,
         entries: usize,
@@ -117,7 +117,7 @@ impl Bucket {
 
     /// The first entry with this tag for which `is_it` returns true: its position and handle.
     #[inline(always)]
-    pub(in crate::store) fn find(
+    pub(crate) fn find(
         self,
         arena: &Arena,
         tag: u16,
@@ -128,14 +128,14 @@ impl Bucket {
 
     /// The bucket's bytes, without a read of them.
     #[inline(always)]
-    pub(in crate::store) fn view(self, arena: &Arena) -> BucketView<'_> {
+    pub(crate) fn view(self, arena: &Arena) -> BucketView<'_> {
         BucketView { cell: if self.len == 0 { &[] } else { arena.cell(self.handle) }, len: self.len() }
     }
 
     /// Prefetches the tags and the last handle: all that a removal reads except the entry's own handle. This takes
     /// half as many cache lines as the whole bucket.
     #[inline]
-    pub(in crate::store) fn prefetch_tags(self, arena: &Arena, branch: u32) {
+    pub(crate) fn prefetch_tags(self, arena: &Arena, branch: u32) {
         if self.len == 0 {
             return;
         }
@@ -149,23 +149,23 @@ impl Bucket {
 
     /// Prefetches the handle at a position.
     #[inline]
-    pub(in crate::store) fn prefetch_handle(self, arena: &Arena, at: usize) {
+    pub(crate) fn prefetch_handle(self, arena: &Arena, at: usize) {
         let cell = arena.cell(self.handle);
         cpu::prefetch_start(&cell[head_of(cell) + 2 * capacity_of(cell) + 4 * at]);
     }
 
     /// The entry at a position.
-    pub(in crate::store) fn entry(self, arena: &Arena, at: usize) -> (u16, Handle) {
+    pub(crate) fn entry(self, arena: &Arena, at: usize) -> (u16, Handle) {
         let cell = arena.cell(self.handle);
         (tag_in(cell, at), handle_in(cell, at))
     }
 
-    pub(in crate::store) fn handle(self, arena: &Arena, at: usize) -> Handle {
+    pub(crate) fn handle(self, arena: &Arena, at: usize) -> Handle {
         handle_in(arena.cell(self.handle), at)
     }
 
     #[inline]
-    pub(in crate::store) fn set(self, arena: &mut Arena, at: usize, tag: u16, handle: Handle) {
+    pub(crate) fn set(self, arena: &mut Arena, at: usize, tag: u16, handle: Handle) {
         let cell = arena.cell_mut(self.handle);
         let head = head_of(cell);
         let handle_at = head + 2 * capacity_of(cell) + 4 * at;
@@ -173,13 +173,13 @@ impl Bucket {
         cell[handle_at..][..4].copy_from_slice(&handle.bits().to_le_bytes());
     }
 
-    pub(in crate::store) fn entries(self, arena: &Arena) -> impl Iterator<Item = (u16, Handle)> + '_ {
+    pub(crate) fn entries(self, arena: &Arena) -> impl Iterator<Item = (u16, Handle)> + '_ {
         let cell = if self.len == 0 { &[] } else { arena.cell(self.handle) };
         (0..self.len()).map(|at| (tag_in(cell, at), handle_in(cell, at)))
     }
 
     /// Moves the bucket to a new allocation for `entries`.
-    pub(in crate::store) fn resize(
+    pub(crate) fn resize(
         &mut self,
         arena: &mut Arena,
         owner: BucketOwner,
@@ -206,7 +206,7 @@ impl Bucket {
         Ok(())
     }
 
-    pub(in crate::store) fn push(
+    pub(crate) fn push(
         &mut self,
         arena: &mut Arena,
         owner: BucketOwner,
@@ -221,13 +221,7 @@ impl Bucket {
         Ok(())
     }
 
-    pub(in crate::store) fn swap_remove(
-        &mut self,
-        arena: &mut Arena,
-        owner: BucketOwner,
-        at: usize,
-        mode: ShrinkMode,
-    ) {
+    pub(crate) fn swap_remove(&mut self, arena: &mut Arena, owner: BucketOwner, at: usize, mode: ShrinkMode) {
         let cell = arena.cell_mut(self.handle);
         let last = self.len() - 1;
         let head = head_of(cell);
@@ -253,24 +247,20 @@ impl Bucket {
 
 /// A bucket whose place in the arena is known.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::store) struct BucketView<'a> {
+pub(crate) struct BucketView<'a> {
     cell: &'a [u8],
     len: usize,
 }
 
 impl BucketView<'_> {
     #[inline(always)]
-    pub(in crate::store) fn prefetch(self) {
+    pub(crate) fn prefetch(self) {
         cpu::prefetch(self.cell);
     }
 
     /// See [`Bucket::find`].
     #[inline(always)]
-    pub(in crate::store) fn find(
-        self,
-        tag: u16,
-        mut is_it: impl FnMut(Handle) -> bool,
-    ) -> Option<(usize, Handle)> {
+    pub(crate) fn find(self, tag: u16, mut is_it: impl FnMut(Handle) -> bool) -> Option<(usize, Handle)> {
         let Self { cell, len } = self;
         if cell.is_empty() {
             return None;
@@ -319,7 +309,7 @@ fn rounded_capacity(entries: usize) -> usize {
 }
 
 /// Spare capacity for a bucket of `entries`.
-pub(in crate::store) fn spare_capacity(entries: usize) -> usize {
+pub(crate) fn spare_capacity(entries: usize) -> usize {
     entries / SPARE_ROOM_MIN
 }
 

@@ -7,13 +7,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::store::attributes::{CacheTag, TAG_LINK_BYTES};
-use crate::store::db::Db;
-use crate::store::entry;
-use crate::store::index::purge::PurgeVisitor;
-use crate::store::key::ShardMap;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::Handle;
+use crate::attributes::{CacheTag, TAG_LINK_BYTES};
+use crate::db::Db;
+use crate::entry;
+use crate::index::purge::PurgeVisitor;
+use crate::key::ShardMap;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
 
 /// An entry has a tag with this hash. Links of one tag are sorted by slot, so a purge can skip a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,13 +34,13 @@ const LOWEST_HANDLE: Handle = Handle::from_bits(0);
 
 /// The tag index of one database in one shard.
 #[derive(Debug, Default)]
-pub(in crate::store) struct TagIndex {
+pub(crate) struct TagIndex {
     links: BTreeSet<TagLink>,
 }
 
 impl TagIndex {
     /// Heap memory in bytes.
-    pub(in crate::store) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.links.len() * TAG_LINK_BYTES
     }
 }
@@ -48,7 +48,7 @@ impl TagIndex {
 impl Db {
     /// Adds the tags of an entry that was written or moved to the index, and counts its stale mark.
     #[inline(never)]
-    pub(in crate::store) fn link_attributes(&mut self, slot: LocalSlot, handle: Handle) {
+    pub(crate) fn link_attributes(&mut self, slot: LocalSlot, handle: Handle) {
         let cell = self.arena.cell(handle);
         self.has_changed = true;
         self.stale_entries += usize::from(entry::is_marked_stale(cell));
@@ -59,7 +59,7 @@ impl Db {
 
     /// Reverts [`Db::link_attributes`], before the entry's cell is overwritten or freed.
     #[inline(never)]
-    pub(in crate::store) fn unlink_attributes(&mut self, slot: LocalSlot, handle: Handle) {
+    pub(crate) fn unlink_attributes(&mut self, slot: LocalSlot, handle: Handle) {
         let cell = self.arena.cell(handle);
         self.has_changed = true;
         self.stale_entries -= usize::from(entry::is_marked_stale(cell));
@@ -106,7 +106,7 @@ impl Db {
 
     /// Checks the tag index and the number of stale marks against the used cells; for tests.
     #[cfg(test)]
-    pub(in crate::store) fn validate_attributes(&self, used: impl Iterator<Item = Handle>) {
+    pub(crate) fn validate_attributes(&self, used: impl Iterator<Item = Handle>) {
         let mut links = BTreeSet::new();
         let mut marked = 0;
         for handle in used {

@@ -1,10 +1,10 @@
 //! A sample of the entries, from which the number and the size of the keys with a prefix are estimated.
 
-use crate::base::rng::Rng;
-use crate::store::db::{Db, Found};
-use crate::store::index::ScanPosition;
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
+use crate::db::{Db, Found};
+use crate::index::ScanPosition;
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use larder_base::rng::Rng;
 
 /// Size of a sample, which takes about 2 ms.
 const SAMPLED_ENTRIES: usize = 4096;

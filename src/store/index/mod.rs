@@ -32,12 +32,12 @@ pub mod prefetch;
 pub mod purge;
 pub mod scan;
 
-use crate::store::cpu;
-use crate::store::index::bucket::{Bucket, BucketOwner, BucketView, ShrinkMode, spare_capacity};
-pub use crate::store::index::position::ScanPosition;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::{Arena, ArenaFull, Handle};
-use crate::store::memory::sparse_blocks::DefragState;
+use crate::cpu;
+use crate::index::bucket::{Bucket, BucketOwner, BucketView, ShrinkMode, spare_capacity};
+pub use crate::index::position::ScanPosition;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::{Arena, ArenaFull, Handle};
+use crate::memory::sparse_blocks::DefragState;
 
 /// Entries of a bucket before it is split; a compromise between the costs of searching and splitting.
 const BUCKET_MAX: usize = 128;

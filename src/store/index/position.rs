@@ -12,10 +12,10 @@
 //! Entries that agree in these bits are returned in one step. With a million keys in the slot that is one or two,
 //! with a hundred million about ten, and never more than a bucket.
 
-use crate::store::index::bucket::Bucket;
-use crate::store::index::{DEPTH_MAX, Index, SlotDirectory};
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::{Arena, Handle};
+use crate::index::bucket::Bucket;
+use crate::index::{DEPTH_MAX, Index, SlotDirectory};
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::{Arena, Handle};
 
 const TAG_BITS: u32 = u16::BITS;
 const DEPTH_BITS: u32 = 5;
@@ -154,7 +154,7 @@ fn scan_directory(
 #[cfg(test)]
 mod tests {
     use super::{DEPTH_MAX, ScanPosition, TAG_BITS, kept_tag_bits};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     #[test]
     fn every_number_is_a_position_and_positions_keep_their_number() {

@@ -10,23 +10,23 @@
 
 use smallvec::SmallVec;
 
-use crate::base::slot::Slot;
-use crate::store::db::{Db, Found};
-use crate::store::entry::{self, EntryKind};
-use crate::store::index::KeyHash;
-use crate::store::index::bucket::BucketView;
-use crate::store::key::Key;
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::Handle;
-use crate::store::value::Value;
+use crate::db::{Db, Found};
+use crate::entry::{self, EntryKind};
+use crate::index::KeyHash;
+use crate::index::bucket::BucketView;
+use crate::key::Key;
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
+use crate::value::Value;
+use larder_base::slot::Slot;
 
 /// Keys in a batch, about as many as the cache lines that a core can load at once.
 pub const PREFETCHED_KEYS_MAX: usize = 16;
 /// Leading bytes of an entry that are prefetched; the processor's own prefetcher continues with longer ones.
 const ENTRY_PREFETCH_BYTES: usize = 256;
 /// Entries that are removed together. More would not stay in the cache between the steps.
-pub(in crate::store) const REMOVALS_MAX: usize = 64;
+pub(crate) const REMOVALS_MAX: usize = 64;
 /// Prefetched bytes of such an entry: header, expiration and most keys.
 const REMOVED_PREFETCH_BYTES: usize = 64;
 /// Most steps from an object to the data that a command reads: those of a member of a large set.
@@ -188,7 +188,7 @@ impl Db {
     /// Prefetches what the removal of up to [`REMOVALS_MAX`] entries reads, and returns the hashes of their keys. The
     /// steps are the entries, the path to their index buckets, the tags there, and the handles.
     #[inline]
-    pub(in crate::store) fn prepare_removals(
+    pub(crate) fn prepare_removals(
         &self,
         handles: impl Iterator<Item = Handle> + Clone,
     ) -> SmallVec<[KeyHash; REMOVALS_MAX]> {

@@ -3,12 +3,12 @@
 //! A walk visits slots in ascending order, and the buckets of a slot by their hashes. So it meets every entry that
 //! exists throughout the walk, whatever happens between two steps.
 
-use crate::base::glob;
-use crate::store::attributes::CacheTag;
-use crate::store::db::Db;
-use crate::store::index::KeyHash;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::Handle;
+use crate::attributes::CacheTag;
+use crate::db::Db;
+use crate::index::KeyHash;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
+use larder_base::glob;
 
 /// A step ends with the bucket in which it has examined this many entries. If it removes them all, that takes about
 /// 20 µs.

@@ -1,18 +1,18 @@
 //! Iteration over a database in a stable order and in bounded steps, for SCAN, KEYS and slot listings.
 //!
-//! The order (slot, then [position](crate::store::index::position)) depends on the key alone. An entry that exists
+//! The order (slot, then [position](crate::index::position)) depends on the key alone. An entry that exists
 //! throughout a scan is therefore visited, perhaps twice, whatever grows, shrinks, splits or merges. Hidden slots
 //! are skipped. Scans never remove entries, not even expired ones.
 
 use std::iter::successors;
 
-use crate::base::rng::Rng;
-use crate::store::attributes::Freshness;
-use crate::store::db::{Db, Found};
-use crate::store::index::ScanPosition;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::Handle;
-use crate::store::value::ValueType;
+use crate::attributes::Freshness;
+use crate::db::{Db, Found};
+use crate::index::ScanPosition;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
+use crate::value::ValueType;
+use larder_base::rng::Rng;
 
 /// Random entries examined to find one that has not expired.
 const RANDOM_TRIES: usize = 100;
@@ -88,7 +88,7 @@ impl Db {
 
     /// Samples a few slots in proportion to their entries, then one entry of the chosen slot. Only slots that
     /// `is_eligible` accepts count.
-    pub(in crate::store) fn random_handle(
+    pub(crate) fn random_handle(
         &self,
         rng: &mut Rng,
         is_eligible: impl Fn(LocalSlot) -> bool,
@@ -143,10 +143,10 @@ impl Db {
 mod tests {
     use std::collections::HashMap;
 
-    use crate::base::rng::Rng;
-    use crate::store::db::{Db, ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
+    use crate::db::{Db, ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use larder_base::rng::Rng;
 
     #[test]
     fn random_keys_are_uniform_on_a_node_with_a_tenth_of_the_slots() {

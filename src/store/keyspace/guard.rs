@@ -4,28 +4,28 @@ use std::ops::{Deref, DerefMut};
 use std::thread::panicking;
 
 use super::{Keyspace, SharedShard};
-use crate::base::lock::{RwLockReadGuard, RwLockWriteGuard};
-use crate::store::memory::object::Object;
-use crate::store::memory::stats::MemoryUsage;
-use crate::store::observe::invalidation::ModifiedKeys;
-use crate::store::shard::Shard;
+use crate::memory::object::Object;
+use crate::memory::stats::MemoryUsage;
+use crate::observe::invalidation::ModifiedKeys;
+use crate::shard::Shard;
+use larder_base::lock::{RwLockReadGuard, RwLockWriteGuard};
 
 /// An exclusively locked shard. Its release publishes the shard's memory usage and drops removed values.
 #[derive(Debug)]
 pub struct ShardGuard<'a> {
-    pub(in crate::store) keyspace: &'a Keyspace,
-    pub(in crate::store) shared: &'a SharedShard,
+    pub(crate) keyspace: &'a Keyspace,
+    pub(crate) shared: &'a SharedShard,
     shard: Option<RwLockWriteGuard<'a, Shard>>,
     number: usize,
     /// Correct the totals however small the difference is.
-    pub(in crate::store) exact: bool,
+    pub(crate) exact: bool,
     /// The thread was already unwinding when it took the lock.
     was_panicking: bool,
 }
 
 impl<'a> ShardGuard<'a> {
     #[inline(always)]
-    pub(in crate::store) fn new(
+    pub(crate) fn new(
         keyspace: &'a Keyspace,
         number: usize,
         shared: &'a SharedShard,
@@ -130,7 +130,7 @@ pub struct SharedGuard<'a> {
 
 impl<'a> SharedGuard<'a> {
     #[inline]
-    pub(in crate::store) fn new(number: usize, shard: RwLockReadGuard<'a, Shard>) -> Self {
+    pub(crate) fn new(number: usize, shard: RwLockReadGuard<'a, Shard>) -> Self {
         Self { shard, number }
     }
 
@@ -151,9 +151,9 @@ impl Deref for SharedGuard<'_> {
 mod tests {
     use std::ptr::from_ref;
 
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
 
     #[test]
     fn the_fields_of_every_command_share_the_cache_line_of_the_lock() {

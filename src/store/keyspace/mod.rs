@@ -25,19 +25,19 @@ use super::db::Db;
 use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use super::shard_set::{AtomicShardSet, ShardSet};
-use crate::base::limits::{DATABASES_MAX, SHARDS_MAX};
-use crate::base::lock::{Mutex, RwLock};
-use crate::base::slot::Slot;
-use crate::store::curve::Curve;
-use crate::store::eviction::pinned::PinnedTotal;
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::rounds::{Rounds, VictimSearch};
-use crate::store::expiry::active::EXPIRED_PER_SLICE;
-use crate::store::memory::object::{BACKGROUND_DROP_BYTES, Object};
-use crate::store::memory::role_state::Roles;
-use crate::store::memory::stats::{MemoryUsage, RemovalStats};
-use crate::store::observe::invalidation::PendingModifiedKeys;
-use crate::store::value::Value;
+use crate::curve::Curve;
+use crate::eviction::pinned::PinnedTotal;
+use crate::eviction::policy::Policy;
+use crate::eviction::rounds::{Rounds, VictimSearch};
+use crate::expiry::active::EXPIRED_PER_SLICE;
+use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
+use crate::memory::role_state::Roles;
+use crate::memory::stats::{MemoryUsage, RemovalStats};
+use crate::observe::invalidation::PendingModifiedKeys;
+use crate::value::Value;
+use larder_base::limits::{DATABASES_MAX, SHARDS_MAX};
+use larder_base::lock::{Mutex, RwLock};
+use larder_base::slot::Slot;
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
 pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
@@ -406,7 +406,7 @@ impl Keyspace {
     }
 
     /// Whether memory usage exceeds the limit. Below the limit, this costs at most two atomic loads. A
-    /// replica may exceed the limit a little ([`crate::store::memory::roles`]).
+    /// replica may exceed the limit a little ([`crate::memory::roles`]).
     #[inline]
     pub fn is_over_limit(&self) -> bool {
         let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
@@ -458,7 +458,7 @@ impl Keyspace {
     }
 
     /// As [`Keyspace::evict_for`], for a change that another node sends. It may exceed the limit a little if this
-    /// node is a replica ([`crate::store::memory::roles`]). Shards that a long command has locked are skipped.
+    /// node is a replica ([`crate::memory::roles`]). Shards that a long command has locked are skipped.
     pub fn evict_for_import(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
         self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock)

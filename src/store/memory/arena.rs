@@ -16,8 +16,8 @@
 //! counts the free cells of the blocks in that list. The first byte of a cell is 0 if and only if the cell is free
 //! (it contains the entry's kind bits).
 
-use crate::base::rng::Rng;
-use crate::store::cpu;
+use crate::cpu;
+use larder_base::rng::Rng;
 
 /// Size of the largest block. Blocks of half this size cost a byte more for each entry of 1 KB, in their unusable ends.
 pub const BLOCK_BYTES: usize = 512 * 1024;
@@ -263,7 +263,7 @@ impl Arena {
     }
 
     /// Uses up all block numbers, so that only free cells remain.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-util"))]
     pub fn exhaust(&mut self) {
         self.vacant.clear();
         self.blocks.resize_with(BLOCKS_MAX, Block::default);
@@ -597,7 +597,7 @@ impl Arena {
 #[cfg(test)]
 mod tests {
     use super::{Arena, BLOCK_BYTES, CELL_BYTES_MAX, CLASS_COUNT, class_bytes, class_of, is_good_fit};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     #[test]
     fn size_classes_cover_every_size_with_little_waste() {

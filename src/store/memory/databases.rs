@@ -7,7 +7,7 @@
 //!
 //! Beyond that, the largest databases have *outgrown* the node. A write to such a database evicts in that database alone,
 //! or fails if the policy finds no victim there. Otherwise all shards take part in eviction alike
-//! ([`crate::store::eviction::rounds`]).
+//! ([`crate::eviction::rounds`]).
 //!
 //! A database that grows fast can displace all keys that a node may evict, before the primaries of its copies have made
 //! room. The node then *overdraws* its limit for a while, and does not refuse writes. It overdraws most for the copy of a
@@ -18,8 +18,8 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::store::eviction::s3fifo::EvictionSlice;
-use crate::store::keyspace::{Keyspace, OutOfMemory};
+use crate::eviction::s3fifo::EvictionSlice;
+use crate::keyspace::{Keyspace, OutOfMemory};
 
 /// The share of the databases: `maxmemory` divided by this.
 const DATABASES_SHARE: u64 = 2;
@@ -78,7 +78,7 @@ impl Keyspace {
     /// # Errors
     /// They have not, or the overdraft is used up.
     #[cold]
-    pub(in crate::store) fn overdraw_for_client(&self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+    pub(crate) fn overdraw_for_client(&self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         // The comparison of the roles is a tenth of a second old. But a policy for all keys lacks victims for no other reason.
         if self.roles.has_copies() && self.evicts_any_key() {
             return self.overdraw(wanted_bytes, CLIENT_OVERDRAFT_SHARE);
@@ -99,11 +99,7 @@ impl Keyspace {
 
     /// As [`Self::overdraw_for_client`], for a change that another node sends to a shard.
     #[cold]
-    pub(in crate::store) fn overdraw_for_import(
-        &self,
-        shard: usize,
-        wanted_bytes: usize,
-    ) -> Result<(), OutOfMemory> {
+    pub(crate) fn overdraw_for_import(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         if shard < self.shard_map().hash_shards() {
             return self.overdraw_while_displaced(wanted_bytes);
         }
@@ -128,7 +124,7 @@ impl Keyspace {
     ///
     /// # Errors
     /// The database has no entry that may be evicted.
-    pub(in crate::store) fn shrink_database(&self, shard: usize, slices: usize) -> Result<(), OutOfMemory> {
+    pub(crate) fn shrink_database(&self, shard: usize, slices: usize) -> Result<(), OutOfMemory> {
         for _ in 0..slices {
             let bytes = self.outgrown_bytes(shard);
             if bytes == 0 {

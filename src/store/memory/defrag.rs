@@ -1,8 +1,8 @@
 //! Defragmentation of a database: moves entries and index buckets out of sparse blocks, in bounded slices.
 
-use crate::store::db::Db;
-use crate::store::entry;
-use crate::store::memory::arena::Handle;
+use crate::db::Db;
+use crate::entry;
+use crate::memory::arena::Handle;
 
 impl Db {
     /// Moves a bounded number of entries or index buckets out of a sparse block, whose memory is then released or

@@ -7,8 +7,8 @@
 //! A transaction or script must not fail halfway because other clients have filled the memory. So it may always add a
 //! *slight* amount. Pinned keys then exceed their share by an eighth of `maxmemory` at most.
 
-use crate::base::limits::{BUFFER_MIN_BYTES, buffer_bytes};
-use crate::store::keyspace::Keyspace;
+use crate::keyspace::Keyspace;
+use larder_base::limits::{BUFFER_MIN_BYTES, buffer_bytes};
 
 /// The ceiling is above the limit by the limit divided by this,
 const CEILING_SHARE: u64 = 4;

@@ -6,10 +6,10 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::base::slot::Slot;
-use crate::store::curve::RealCache;
-use crate::store::curve::forecast::ReadTotals;
-use crate::store::keyspace::Keyspace;
+use crate::curve::RealCache;
+use crate::curve::forecast::ReadTotals;
+use crate::keyspace::Keyspace;
+use larder_base::slot::Slot;
 
 impl Keyspace {
     /// `maxmemory` in bytes; 0 means no limit.
@@ -44,7 +44,7 @@ impl Keyspace {
         self.limit_bytes().saturating_sub(self.effective_limit.load(Ordering::Relaxed))
     }
 
-    /// Tells the [simulations](crate::store::curve) the present limit, policy and reads. Call it a few times per
+    /// Tells the [simulations](crate::curve) the present limit, policy and reads. Call it a few times per
     /// second.
     pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
         // With another limit, the reserve and the copies would take about the same share.
@@ -67,9 +67,9 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
 
     const LARGE_BYTES: u64 = 8 << 30;
     const SMALL_BYTES: u64 = 300 << 10;

@@ -1,9 +1,9 @@
 //! Objects: values outside their entry's cell. These are long strings, larger collections, and all values under
 //! keys above 255 bytes.
 
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::Value;
+use crate::cpu;
+use crate::memory::size_class::size_class;
+use crate::value::Value;
 
 /// Larger values are dropped on a background thread, not by the command that removes them.
 pub const BACKGROUND_DROP_BYTES: usize = 1024 * 1024;

@@ -1,8 +1,8 @@
-//! State that all shards share about the roles of the node: [`crate::store::memory::roles`].
+//! State that all shards share about the roles of the node: [`crate::memory::roles`].
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-use crate::store::shard_set::AtomicShardSet;
+use crate::shard_set::AtomicShardSet;
 
 /// Time without a new slot table after which a rebalance has probably ended.
 const SETTLE_MS: u64 = 500;
@@ -11,7 +11,7 @@ const CEILING_TICKS: u64 = 10;
 
 /// The state; see the module. Without followed slots and replicas, it stays at its default.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Roles {
+pub(crate) struct Roles {
     /// Time for which expired entries of followed slots are kept.
     pub(super) expiry_delay_ms: AtomicU64,
     /// The shards with followed slots. A shard enters and leaves only under its lock.
@@ -41,7 +41,7 @@ pub(in crate::store) struct Roles {
 impl Roles {
     /// Whether the slot table has just changed. The eviction queues are rebuilt later then, because the next change would
     /// restart that work.
-    pub(in crate::store) fn is_table_changing(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_table_changing(&self, now_ms: u64) -> bool {
         let changed_ms = self.table_changed_ms.load(Ordering::Relaxed);
         changed_ms != 0 && now_ms.abs_diff(changed_ms) < SETTLE_MS
     }
@@ -58,7 +58,7 @@ impl Roles {
     }
 
     /// Notes that a locked shard has followed slots. Returns the delay of their expiry.
-    pub(in crate::store) fn note_copies(&self, shard: usize) -> u64 {
+    pub(crate) fn note_copies(&self, shard: usize) -> u64 {
         self.shards_with_copies.insert(shard);
         self.expiry_delay_ms.load(Ordering::Relaxed)
     }

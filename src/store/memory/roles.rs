@@ -24,10 +24,10 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::store::eviction::rounds::VictimSearch;
-use crate::store::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
-use crate::store::shard_set::ShardSet;
-use crate::store::transfer::dirty_keys::MIGRATION_DB;
+use crate::eviction::rounds::VictimSearch;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
+use crate::shard_set::ShardSet;
+use crate::transfer::dirty_keys::MIGRATION_DB;
 
 /// The excess that a node with copies tolerates: the limit divided by this.
 const TOLERATED_SHARE: i64 = 64;
@@ -190,13 +190,13 @@ impl Keyspace {
     }
 
     /// The excess up to which clients' writes evict nothing.
-    pub(in crate::store) fn tolerated_bytes(&self) -> i64 {
+    pub(crate) fn tolerated_bytes(&self) -> i64 {
         let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed) || self.is_rebalanced();
         if is_tolerant && self.evicts() { self.excess_max() } else { 0 }
     }
 
     /// The excess up to which changes from other nodes, keys of a snapshot and maintenance evict nothing.
-    pub(in crate::store) fn tolerated_import_bytes(&self) -> i64 {
+    pub(crate) fn tolerated_import_bytes(&self) -> i64 {
         if self.roles.is_restoring.load(Ordering::Relaxed) {
             self.excess_max() + self.reserved_bytes().cast_signed()
         } else if self.roles.has_copies() || self.is_rebalanced() {
@@ -212,7 +212,7 @@ impl Keyspace {
 
     /// Evicts some entries if replicas have asked for it, preferably in this shard. Returns whether more must go.
     #[inline]
-    pub(in crate::store) fn evict_for_replicas(&self, shard: usize) -> bool {
+    pub(crate) fn evict_for_replicas(&self, shard: usize) -> bool {
         self.roles.pressure.load(Ordering::Relaxed) > 0 && self.evicts() && self.evict_slice(shard)
     }
 
@@ -227,14 +227,14 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::slot::slot_of;
-    use crate::store::capture::load::LoadedKey;
-    use crate::store::capture::records::KeyMeta;
-    use crate::store::db::{ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::{Backlog, Keyspace};
-    use crate::store::put::NewValue;
+    use crate::capture::load::LoadedKey;
+    use crate::capture::records::KeyMeta;
+    use crate::db::{ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::keyspace::{Backlog, Keyspace};
+    use crate::put::NewValue;
+    use larder_base::slot::slot_of;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const LIMIT_BYTES: u64 = 8 << 20;

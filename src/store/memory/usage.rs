@@ -1,7 +1,7 @@
 //! Memory usage of a database: sums of its parts' counters, without iteration over entries.
 
-use crate::store::db::Db;
-use crate::store::local_slot::LocalSlot;
+use crate::db::Db;
+use crate::local_slot::LocalSlot;
 
 /// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers
 /// them. In a small shard they would take the whole allowance for free cells, and each write would move an entry.

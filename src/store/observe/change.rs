@@ -1,7 +1,7 @@
 //! A change of a key, as all observers see it.
 
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::Handle;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
 
 /// The state of a key before or after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub enum KeyState {
 
 impl KeyState {
     /// The state of an existing entry with this expiration.
-    pub(in crate::store) fn of(expires_at_ms: Option<u64>) -> Self {
+    pub(crate) fn of(expires_at_ms: Option<u64>) -> Self {
         if expires_at_ms.is_some() { Self::Volatile } else { Self::Persistent }
     }
 }

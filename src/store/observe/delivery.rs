@@ -1,12 +1,12 @@
 //! Delivery of keyspace events and modified keys. Commands take them from their shards. A background task takes
 //! what other background work leaves there (events) or in the keyspace (modified keys).
 
-use crate::store::db::Db;
-use crate::store::keyspace::Keyspace;
-use crate::store::observe::events::ShardEvent;
-use crate::store::observe::invalidation::ModifiedKeys;
-use crate::store::shard::Shard;
-use crate::store::shard_set::ShardSet;
+use crate::db::Db;
+use crate::keyspace::Keyspace;
+use crate::observe::events::ShardEvent;
+use crate::observe::invalidation::ModifiedKeys;
+use crate::shard::Shard;
+use crate::shard_set::ShardSet;
 
 impl Shard {
     /// Enables or disables the recording of events.
@@ -27,7 +27,7 @@ impl Shard {
     }
 
     /// Limits the events that wait for the next command or background task. Returns whether there are any.
-    pub(in crate::store) fn trim_events(&mut self) -> bool {
+    pub(crate) fn trim_events(&mut self) -> bool {
         let mut has_events = false;
         for db in self.dbs.iter_mut().flatten() {
             has_events |= db.trim_events();

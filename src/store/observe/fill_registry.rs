@@ -1,11 +1,11 @@
 //! Opens, ends and forgets the [fill leases](super::fill_leases) of a database, and wakes the clients that wait for them.
 
-use crate::base::slot::Slot;
-use crate::store::db::Db;
-use crate::store::key::Key;
-use crate::store::keyspace::Keyspace;
-use crate::store::observe::fill_leases::{FillLease, FillLeases, LeaseTerms};
-use crate::store::transfer::dirty_keys::MIGRATION_DB;
+use crate::db::Db;
+use crate::key::Key;
+use crate::keyspace::Keyspace;
+use crate::observe::fill_leases::{FillLease, FillLeases, LeaseTerms};
+use crate::transfer::dirty_keys::MIGRATION_DB;
+use larder_base::slot::Slot;
 
 /// Memory for the leases of a database, shared equally by the shards.
 const LEASES_BYTES_MAX: usize = 8 << 20;
@@ -98,7 +98,7 @@ impl Db {
 
     /// Removes some of the leases that no longer matter, and the table with its last one. Returns whether there may be
     /// more.
-    pub(in crate::store) fn forget_fill_leases_slice(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn forget_fill_leases_slice(&mut self, now_ms: u64) -> bool {
         let Some(table) = self.fill_leases_mut() else { return false };
         let has_more = table.forget_slice(now_ms);
         if table.is_empty() {

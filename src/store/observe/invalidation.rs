@@ -1,6 +1,6 @@
 //! Names of modified keys, for the invalidation messages of client-side caching.
 //!
-//! While enabled ([`crate::store::shard::Shard::set_modified_keys_enabled`]), each change of a key in a visible
+//! While enabled ([`crate::shard::Shard::set_modified_keys_enabled`]), each change of a key in a visible
 //! slot is recorded: by commands, expiry, eviction or a slot's purge. Commands take the names under the shards'
 //! locks. The release of a lock moves remaining names to the keyspace, so none is lost.
 //!
@@ -13,7 +13,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::lock::Mutex;
+use larder_base::lock::Mutex;
 
 /// Largest size of one list, including `HEAD_BYTES` for every name.
 pub const MODIFIED_KEYS_MAX_BYTES: usize = 4 << 20;
@@ -62,7 +62,7 @@ impl ModifiedKeys {
         self.bytes.extend_from_slice(key);
     }
 
-    pub(in crate::store) fn overflow(&mut self) {
+    pub(crate) fn overflow(&mut self) {
         self.bytes = Vec::new();
         self.overflowed = true;
     }
@@ -114,14 +114,14 @@ impl ModifiedKeys {
 
 /// Modified keys that were not taken before their shard's lock was released.
 #[derive(Debug, Default)]
-pub(in crate::store) struct PendingModifiedKeys {
+pub(crate) struct PendingModifiedKeys {
     keys: Mutex<ModifiedKeys>,
     is_pending: AtomicBool,
 }
 
 impl PendingModifiedKeys {
     /// Queues names until [`Self::take`].
-    pub(in crate::store) fn add(&self, modified: &mut ModifiedKeys) {
+    pub(crate) fn add(&self, modified: &mut ModifiedKeys) {
         if !modified.is_empty() {
             self.keys.lock().append(modified);
             self.is_pending.store(true, Ordering::Release);
@@ -144,10 +144,10 @@ impl PendingModifiedKeys {
 #[cfg(test)]
 mod tests {
     use super::{MODIFIED_KEYS_MAX_BYTES, ModifiedKey, ModifiedKeys};
-    use crate::store::db::{ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::db::{ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
 
     fn names(modified: &ModifiedKeys) -> Vec<(String, bool)> {
         let shown =

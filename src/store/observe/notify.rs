@@ -2,15 +2,15 @@
 //!
 //! Without observers, a change costs one test.
 
-use crate::store::db::{Db, Found};
-use crate::store::key::Key;
-use crate::store::observe::change::{Change, Edit, KeyState};
-use crate::store::observe::events::KeyEvent;
+use crate::db::{Db, Found};
+use crate::key::Key;
+use crate::observe::change::{Change, Edit, KeyState};
+use crate::observe::events::KeyEvent;
 
 impl Db {
     /// Notifies the observers that an entry was created, replaced or removed.
     #[inline]
-    pub(in crate::store) fn notify_change(&mut self, change: Change<'_>) {
+    pub(crate) fn notify_change(&mut self, change: Change<'_>) {
         if self.observers.is_some() {
             self.notify_observers(&change);
         }
@@ -30,7 +30,7 @@ impl Db {
 
     /// Notifies the observers that an entry was edited in place. Its expiration is the same as before.
     #[inline]
-    pub(in crate::store) fn notify_edit(&mut self, key: &Key<'_>, found: Found, edit: Edit) {
+    pub(crate) fn notify_edit(&mut self, key: &Key<'_>, found: Found, edit: Edit) {
         if self.observers.is_some() {
             self.notify_observed_edit(key, found, edit);
         }

@@ -1,8 +1,8 @@
 //! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration,
 //! replication, snapshots and fill leases.
 //!
-//! Migrations record dirty keys ([`crate::store::transfer::dirty_keys`]), and slots that are being imported stay
-//! hidden until this node owns them. All of this hangs on one pointer in [`crate::store::db::Db`]. It is null if
+//! Migrations record dirty keys ([`crate::transfer::dirty_keys`]), and slots that are being imported stay
+//! hidden until this node owns them. All of this hangs on one pointer in [`crate::db::Db`]. It is null if
 //! there are no observers, so a change then costs a single test.
 //!
 //! Entries of a hidden slot are neither counted, listed nor chosen at random. Their expirations are not counted
@@ -16,14 +16,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ahash::RandomState;
 
-use crate::store::capture::open_slot::OpenSlot;
-use crate::store::local_slot::LocalSlot;
-use crate::store::observe::change::{Change, Edit, KeyState};
-use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
-use crate::store::observe::fill_leases::FillLeases;
-use crate::store::observe::invalidation::ModifiedKeys;
-use crate::store::transfer::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
-use crate::store::transfer::log::ReplicationLog;
+use crate::capture::open_slot::OpenSlot;
+use crate::local_slot::LocalSlot;
+use crate::observe::change::{Change, Edit, KeyState};
+use crate::observe::events::{KeyEvent, KeyEventWithKey};
+use crate::observe::fill_leases::FillLeases;
+use crate::observe::invalidation::ModifiedKeys;
+use crate::transfer::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
+use crate::transfer::log::ReplicationLog;
 
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
@@ -50,7 +50,7 @@ pub(super) struct BlockingKey {
 
 /// The observers of one database in one shard; see the module.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Observers {
+pub(crate) struct Observers {
     /// Flags of transactions, which a change of the key sets.
     pub(super) watched: HashMap<Box<[u8]>, Vec<Arc<AtomicBool>>, RandomState>,
     /// Keys on which clients block, and those of them that were modified, in order.
@@ -76,11 +76,11 @@ pub(in crate::store) struct Observers {
     /// Number of slots of which this node is a replica.
     pub(super) followed_slots: usize,
     /// `None` if no other node is a replica of these slots.
-    pub(in crate::store) log: Option<Box<ReplicationLog>>,
+    pub(crate) log: Option<Box<ReplicationLog>>,
     /// The slot that a snapshot has saved in part.
-    pub(in crate::store) open_slot: Option<Box<OpenSlot>>,
-    /// `None` unless a Redis replicates this server ([`crate::store::capture::changed_keys`]).
-    pub(in crate::store) changed_keys: Option<Box<DirtyKeys>>,
+    pub(crate) open_slot: Option<Box<OpenSlot>>,
+    /// `None` unless a Redis replicates this server ([`crate::capture::changed_keys`]).
+    pub(crate) changed_keys: Option<Box<DirtyKeys>>,
 }
 
 impl Observers {

@@ -1,19 +1,17 @@
-//! Registration of a database's observers ([`crate::store::observe::observers`]).
+//! Registration of a database's observers ([`crate::observe::observers`]).
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::slot::Slot;
-use crate::store::db::Db;
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
-use crate::store::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
-use crate::store::observe::invalidation::ModifiedKeys;
-use crate::store::observe::observers::{
-    DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED,
-};
-use crate::store::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MIGRATION_DB};
+use crate::db::Db;
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use crate::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
+use crate::observe::invalidation::ModifiedKeys;
+use crate::observe::observers::{DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED};
+use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MIGRATION_DB};
+use larder_base::slot::Slot;
 
 impl Db {
     pub(super) fn observers_mut(&mut self) -> &mut Observers {
@@ -22,7 +20,7 @@ impl Db {
     }
 
     /// Drops the observers if none is in use.
-    pub(in crate::store) fn release_idle_observers(&mut self) {
+    pub(crate) fn release_idle_observers(&mut self) {
         self.has_changed = true;
         if self.observers.as_ref().is_some_and(|observers| observers.is_idle()) {
             self.observers = None;
@@ -30,7 +28,7 @@ impl Db {
     }
 
     /// Memory of the observers in bytes.
-    pub(in crate::store) fn observers_bytes(&self) -> usize {
+    pub(crate) fn observers_bytes(&self) -> usize {
         self.observers.as_ref().map_or(0, |observers| observers.bytes())
     }
 
@@ -59,7 +57,7 @@ impl Db {
     }
 
     /// Treats all watched, blocking and cached keys as modified, because the database lost its entries.
-    pub(in crate::store) fn note_loss(&mut self) {
+    pub(crate) fn note_loss(&mut self) {
         self.invalidate_watched(|_| true);
         let Some(observers) = &mut self.observers else { return };
         for (key, blocking) in
@@ -97,7 +95,7 @@ impl Db {
     }
 
     /// Enables or disables the recording of modified keys.
-    pub(in crate::store) fn set_modified_keys_enabled(&mut self, on: bool) {
+    pub(crate) fn set_modified_keys_enabled(&mut self, on: bool) {
         let observers = self.observers_mut();
         observers.modified_keys_enabled = on;
         observers.modified_keys = ModifiedKeys::default();
@@ -106,7 +104,7 @@ impl Db {
 
     /// Moves the keys modified since the last call into `into`.
     #[inline]
-    pub(in crate::store) fn take_modified_keys(&mut self, into: &mut ModifiedKeys) {
+    pub(crate) fn take_modified_keys(&mut self, into: &mut ModifiedKeys) {
         if let Some(observers) = &mut self.observers
             && !observers.modified_keys.is_empty()
         {
@@ -115,14 +113,14 @@ impl Db {
     }
 
     /// Sets the cause of the next removal.
-    pub(in crate::store) fn set_removal_cause(&mut self, cause: KeyEvent) {
+    pub(crate) fn set_removal_cause(&mut self, cause: KeyEvent) {
         if let Some(observers) = &mut self.observers {
             observers.removal_cause = Some(cause);
         }
     }
 
     /// Records an event of a key, if events are enabled.
-    pub(in crate::store) fn record_event(&mut self, event: KeyEvent, key: &[u8]) {
+    pub(crate) fn record_event(&mut self, event: KeyEvent, key: &[u8]) {
         if let Some(observers) = &mut self.observers
             && observers.events_enabled
         {
@@ -181,19 +179,14 @@ impl Db {
     }
 
     /// Detaches the observers, for the database that replaces this one.
-    pub(in crate::store) fn take_observers(&mut self) -> Option<Box<Observers>> {
+    pub(crate) fn take_observers(&mut self) -> Option<Box<Observers>> {
         self.has_changed |= self.observers.is_some();
         self.observers.take()
     }
 
     /// Attaches the observers of a replaced database. Keys that exist in either database and have not expired
     /// count as modified. Migrations and hidden slots learn that their entries are gone.
-    pub(in crate::store) fn adopt_observers(
-        &mut self,
-        mut taken: Box<Observers>,
-        other: Option<&Self>,
-        now_ms: u64,
-    ) {
+    pub(crate) fn adopt_observers(&mut self, mut taken: Box<Observers>, other: Option<&Self>, now_ms: u64) {
         let is_live = |found| self.is_fresh(found, now_ms);
         for (key, flags) in &taken.watched {
             let key = self.shard_map.key(key);
@@ -247,7 +240,7 @@ impl Db {
     }
 
     /// Begins to record up to `max_bytes` of dirty keys of slots. `None` if a slot is already recorded,
-    /// or if [`crate::store::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
+    /// or if [`crate::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
     pub fn open_dirty_keys(
         &mut self,
         slots: impl Iterator<Item = LocalSlot> + Clone,
@@ -402,7 +395,7 @@ impl Db {
         }
     }
 
-    pub(in crate::store) fn is_paused(&self, slot: LocalSlot) -> bool {
+    pub(crate) fn is_paused(&self, slot: LocalSlot) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
     }
 
@@ -444,13 +437,13 @@ impl Db {
     }
 
     /// Number of entries in hidden slots, and of those with an expiration.
-    pub(in crate::store) fn hidden_counts(&self) -> (usize, usize) {
+    pub(crate) fn hidden_counts(&self) -> (usize, usize) {
         let counts = |observers: &Observers| (observers.hidden_entries, observers.hidden_with_ttl);
         self.observers.as_deref().map_or((0, 0), counts)
     }
 
     /// The first visible slot from `slot` on with entries.
-    pub(in crate::store) fn next_visible_slot(&self, mut slot: LocalSlot) -> Option<LocalSlot> {
+    pub(crate) fn next_visible_slot(&self, mut slot: LocalSlot) -> Option<LocalSlot> {
         loop {
             slot = self.index.next_occupied(slot)?;
             if !self.is_hidden(slot) {
@@ -462,7 +455,7 @@ impl Db {
 
     /// Recounts the hidden slots; for tests.
     #[cfg(test)]
-    pub(in crate::store) fn validate_observers(&self) {
+    pub(crate) fn validate_observers(&self) {
         let Some(observers) = self.observers.as_deref() else { return };
         assert!(!observers.is_idle(), "idle observers are dropped");
         let names = observers.watched.keys().chain(observers.blocking_keys.keys());
@@ -501,10 +494,10 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::AtomicBool;
 
-    use crate::store::db::{Db, ExpiryUpdate, NewString};
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
+    use crate::db::{Db, ExpiryUpdate, NewString};
+    use crate::eviction::policy::Policy;
+    use crate::key::ShardMap;
+    use crate::keyspace::Keyspace;
 
     /// An outdated copy may have earlier expirations than the present keys at the slot's owner.
     #[test]

@@ -5,15 +5,15 @@
 //! segment   frames, or one long entry
 //! frame     slot within the shard (2 bytes) · length (4 bytes) · a record
 //! ```
-//! Numbers are little-endian. The records are those of [`crate::store::transfer::record`]. A long entry is split into
+//! Numbers are little-endian. The records are those of [`crate::transfer::record`]. A long entry is split into
 //! records only when a [`BlockReader`] reaches it, so a long string is never copied as a whole.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::store::local_slot::LocalSlot;
-use crate::store::transfer::send_buffer::SharedEntry;
+use crate::local_slot::LocalSlot;
+use crate::transfer::send_buffer::SharedEntry;
 
 /// Slot and length before each frame.
 const HEAD_BYTES: usize = 6;

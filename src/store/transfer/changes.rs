@@ -8,18 +8,18 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::store::db::{Db, Found};
-use crate::store::entry::{self, EntryKind, INLINE_KEY_MAX};
-use crate::store::key::Key;
-use crate::store::local_slot::LocalSlot;
-use crate::store::memory::arena::Handle;
-use crate::store::observe::change::{Change, Edit};
-use crate::store::transfer::block::{Block, put_frame};
-use crate::store::transfer::log::{ReplicationLog, SealCost, UNIT_BYTES_MAX};
-use crate::store::transfer::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
-use crate::store::transfer::send_buffer::SendBuffer;
-use crate::store::value::Value;
-use crate::store::value::dirty_elements::Tracker;
+use crate::db::{Db, Found};
+use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
+use crate::key::Key;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
+use crate::observe::change::{Change, Edit};
+use crate::transfer::block::{Block, put_frame};
+use crate::transfer::log::{ReplicationLog, SealCost, UNIT_BYTES_MAX};
+use crate::transfer::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
+use crate::transfer::send_buffer::SendBuffer;
+use crate::value::Value;
+use crate::value::dirty_elements::Tracker;
 
 /// Longest entry that is encoded whenever it changes. Longer ones are listed, which costs about as much as copying
 /// this many bytes.
@@ -49,7 +49,7 @@ impl Db {
 
     /// Prefetches the log's state of a slot, which each write reads.
     #[inline]
-    pub(in crate::store) fn prefetch_log(&self, slot: LocalSlot) {
+    pub(crate) fn prefetch_log(&self, slot: LocalSlot) {
         if let Some(log) = self.log() {
             log.prefetch(slot);
         }
@@ -57,7 +57,7 @@ impl Db {
 
     /// Logs only the new bytes if the string that is about to replace an entry merely extends it.
     /// [`Db::end_patch`] must follow the replacement.
-    pub(in crate::store) fn announce_patch(&mut self, key: &Key<'_>, found: Found, new: &[u8]) {
+    pub(crate) fn announce_patch(&mut self, key: &Key<'_>, found: Found, new: &[u8]) {
         let old = self.string(found);
         if !self.log().is_some_and(|log| log.has_slot(key.hashed.slot)) || !new.starts_with(old) {
             return;
@@ -69,12 +69,12 @@ impl Db {
     }
 
     /// Returns the announced part as an edit, once.
-    pub(in crate::store) fn end_patch(&mut self) -> Option<Edit> {
+    pub(crate) fn end_patch(&mut self) -> Option<Edit> {
         self.log_mut()?.next_patch.take().map(|(offset, length)| Edit::Range(offset, length))
     }
 
     /// Adds a change of a logged slot to the log.
-    pub(in crate::store) fn log_change(&mut self, change: &Change<'_>) {
+    pub(crate) fn log_change(&mut self, change: &Change<'_>) {
         if self.log().is_some_and(ReplicationLog::is_full) {
             self.drop_log_blocks();
         }
@@ -112,7 +112,7 @@ impl Db {
     ///
     /// The record is not a write, so no reply waits for its acknowledgement.
     #[inline(never)]
-    pub(in crate::store) fn log_first_access(&mut self, handle: Handle) {
+    pub(crate) fn log_first_access(&mut self, handle: Handle) {
         let Some(log) = self.log().filter(|log| !log.is_full()) else { return };
         let key = self.key_of(handle);
         let slot = self.shard_map.slot_in_shard(self.shard_map.slot_of(key));
@@ -215,7 +215,7 @@ impl Db {
 
     /// Starts to track the elements of a collection before its first edit in the open block, so that only they are
     /// sent. A collection that is sent as a whole needs no tracker. `found` must be an object.
-    pub(in crate::store) fn track_logged_edit(&mut self, key: &Key<'_>, found: Found) {
+    pub(crate) fn track_logged_edit(&mut self, key: &Key<'_>, found: Found) {
         let handle = self.handle(found);
         let Self { observers, objects, arena, queues, .. } = self;
         let log = observers.as_mut().and_then(|observers| observers.log.as_mut());
@@ -240,7 +240,7 @@ impl Db {
     }
 
     /// Sends a key as a whole in the next block, if its slot is logged.
-    pub(in crate::store) fn log_whole_key(&mut self, key: &Key<'_>) {
+    pub(crate) fn log_whole_key(&mut self, key: &Key<'_>) {
         let slot = key.hashed.slot;
         if self.log().is_some_and(|log| log.has_slot(slot)) {
             self.stop_log_tracker(key);

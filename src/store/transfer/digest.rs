@@ -6,13 +6,13 @@
 //! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under the lock.
 //! Slots with many keys are compared in samples, key by key.
 
-use crate::store::attributes::Freshness;
-use crate::store::db::{Db, Found};
-use crate::store::entry::{INLINE_KEY_MAX, Metadata};
-use crate::store::index::ScanPosition;
-use crate::store::local_slot::LocalSlot;
-use crate::store::value::ValueRef;
-use crate::store::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
+use crate::attributes::Freshness;
+use crate::db::{Db, Found};
+use crate::entry::{INLINE_KEY_MAX, Metadata};
+use crate::index::ScanPosition;
+use crate::local_slot::LocalSlot;
+use crate::value::ValueRef;
+use crate::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
 
 /// Largest value whose content is read in one step: about 100 µs.
 const CONTENT_BYTES_MAX: usize = 256 * 1024;
@@ -39,7 +39,7 @@ pub enum Resent {
 
 /// Digest of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::store) enum EntryDigest {
+pub(crate) enum EntryDigest {
     /// It covers everything but the length of the TTL.
     Exact(u64),
     /// Entries with the same digest may still differ.
@@ -74,7 +74,7 @@ impl SlotChecksum {
 
 impl Db {
     /// Digest of an entry; `None` if it has expired.
-    pub(in crate::store) fn entry_digest(&self, found: Found, seed: u64, now_ms: u64) -> Option<EntryDigest> {
+    pub(crate) fn entry_digest(&self, found: Found, seed: u64, now_ms: u64) -> Option<EntryDigest> {
         let key = self.key_of(self.handle(found));
         let value = self.value(found);
         let Metadata { expires_at_ms, attributes, .. } = self.metadata(found);

@@ -15,11 +15,11 @@ pub const DIRTY_KEYS_MAX_BYTES: usize = 1024 * 1024;
 /// Concurrent sets on one database of one shard.
 pub const DIRTY_KEY_SETS_MAX: usize = 8;
 /// Memory of a key beyond its own bytes: its allocation and its place in the set.
-pub(in crate::store) const KEY_OVERHEAD_BYTES: usize = 48;
+pub(crate) const KEY_OVERHEAD_BYTES: usize = 48;
 
 /// Names an open set of one database in one shard, until it is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DirtyKeysId(pub(in crate::store) u8);
+pub struct DirtyKeysId(pub(crate) u8);
 
 /// Changes taken from a set.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct DirtyBatch {
 
 /// The keys that changed since they were last taken.
 #[derive(Debug)]
-pub(in crate::store) struct DirtyKeys {
+pub(crate) struct DirtyKeys {
     keys: HashSet<Box<[u8]>, RandomState>,
     /// Keys that [`DirtyKeys::take`] returns next. If one changes again, it is also added to `keys`.
     taken: hash_set::IntoIter<Box<[u8]>>,
@@ -52,7 +52,7 @@ impl Default for DirtyKeys {
 
 impl DirtyKeys {
     /// An empty set that overflows beyond `max_bytes`.
-    pub(in crate::store) fn with_limit(max_bytes: usize) -> Self {
+    pub(crate) fn with_limit(max_bytes: usize) -> Self {
         Self {
             keys: HashSet::default(),
             taken: hash_set::IntoIter::default(),
@@ -64,22 +64,22 @@ impl DirtyKeys {
     }
 
     /// Number of keys to take; at least 1 while a flush or an overflow is unreported.
-    pub(in crate::store) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         (self.keys.len() + self.taken.len()).max(usize::from(self.flushed || self.overflowed))
     }
 
     /// Whether an overflow is unreported.
-    pub(in crate::store) fn is_overflowed(&self) -> bool {
+    pub(crate) fn is_overflowed(&self) -> bool {
         self.overflowed
     }
 
     /// Memory of the keys in bytes.
-    pub(in crate::store) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Adds a key that changed.
-    pub(in crate::store) fn record(&mut self, key: &[u8]) {
+    pub(crate) fn record(&mut self, key: &[u8]) {
         if self.overflowed || self.keys.contains(key) {
             return;
         }
@@ -94,13 +94,13 @@ impl DirtyKeys {
     }
 
     /// Records that all keys were removed.
-    pub(in crate::store) fn mark_flushed(&mut self) {
+    pub(crate) fn mark_flushed(&mut self) {
         self.clear();
         self.flushed = true;
     }
 
     /// Records that the whole database was replaced.
-    pub(in crate::store) fn mark_replaced(&mut self) {
+    pub(crate) fn mark_replaced(&mut self) {
         self.clear();
         self.overflowed = true;
     }
@@ -112,7 +112,7 @@ impl DirtyKeys {
     }
 
     /// Takes up to `max` keys. The time depends on `max`, not on the size of the set.
-    pub(in crate::store) fn take(&mut self, max: usize) -> DirtyBatch {
+    pub(crate) fn take(&mut self, max: usize) -> DirtyBatch {
         if self.taken.len() == 0 {
             self.taken = std::mem::take(&mut self.keys).into_iter();
         }

@@ -1,19 +1,19 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
-use crate::base::slot::Slot;
-use crate::store::attributes::{Attributes, Freshness};
-use crate::store::cpu;
-use crate::store::db::Db;
-use crate::store::entry::{self, EntryKind};
-use crate::store::index::ScanPosition;
-use crate::store::key::Key;
-use crate::store::memory::arena::Handle;
-use crate::store::memory::object::Object;
-use crate::store::transfer::record::{BodyKind, EntryMeta, Record};
-use crate::store::transfer::send_buffer::SendBuffer;
-use crate::store::value::Value;
-use crate::store::value::dirty_elements::{Tracker, TrackerId};
-use crate::store::value::rdb::{self, PartSize};
+use crate::attributes::{Attributes, Freshness};
+use crate::cpu;
+use crate::db::Db;
+use crate::entry::{self, EntryKind};
+use crate::index::ScanPosition;
+use crate::key::Key;
+use crate::memory::arena::Handle;
+use crate::memory::object::Object;
+use crate::transfer::record::{BodyKind, EntryMeta, Record};
+use crate::transfer::send_buffer::SendBuffer;
+use crate::value::Value;
+use crate::value::dirty_elements::{Tracker, TrackerId};
+use crate::value::rdb::{self, PartSize};
+use larder_base::slot::Slot;
 
 /// Approximate entries of one step of the scan.
 pub const ENTRIES_PER_STEP: usize = 256;
@@ -80,7 +80,7 @@ impl Db {
     }
 
     /// Sends one entry, or its absence if it has expired. Returns the size of the value.
-    pub(in crate::store) fn export_whole(
+    pub(crate) fn export_whole(
         &self,
         slot: Slot,
         handle: Handle,
@@ -112,11 +112,7 @@ impl Db {
 
     /// The value of an entry that has no object, and the entry's metadata with the format of the value.
     #[inline]
-    pub(in crate::store) fn inline_value(
-        &self,
-        handle: Handle,
-        meta: EntryMeta,
-    ) -> Option<(EntryMeta, &[u8])> {
+    pub(crate) fn inline_value(&self, handle: Handle, meta: EntryMeta) -> Option<(EntryMeta, &[u8])> {
         let bytes = self.arena.cell(handle);
         match entry::kind(bytes) {
             EntryKind::Inline => Some((meta, entry::payload(bytes))),
@@ -130,7 +126,7 @@ impl Db {
 
     /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.
     #[inline]
-    pub(in crate::store) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
+    pub(crate) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
         let bytes = self.arena.cell(handle);
         let expires_at_ms = self.handle_expires_at_ms(handle);
         if self.freshness(handle, now_ms) == Freshness::Expired {
@@ -174,7 +170,7 @@ impl Db {
     }
 
     /// Runs `with` on the value of a key if it is an object.
-    pub(in crate::store) fn with_object<R>(
+    pub(crate) fn with_object<R>(
         &mut self,
         key: &Key<'_>,
         now_ms: u64,
@@ -218,7 +214,7 @@ impl Db {
 
     /// Sends changed elements of a tracked collection if there are at least `least`. Returns the amount sent and
     /// the number of changes left; `None` if the collection is no longer tracked.
-    pub(in crate::store) fn export_delta(
+    pub(crate) fn export_delta(
         &mut self,
         key: &Key<'_>,
         tracker: TrackerId,

@@ -20,21 +20,21 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::ops::Bound;
 
-use crate::base::slot::Slot;
-use crate::store::db::Db;
-use crate::store::index::ScanPosition;
-use crate::store::key::Key;
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
-use crate::store::transfer::digest::EntryDigest;
-use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_DB};
-use crate::store::transfer::log::{SealCost, UNIT_BYTES_MAX};
-use crate::store::transfer::record::Record;
-use crate::store::transfer::send_buffer::SendBuffer;
-use crate::store::value::ValueType;
-use crate::store::value::digest::of_bytes;
-use crate::store::value::dirty_elements::TrackerId;
-use crate::store::value::rdb::{self, PartSize};
+use crate::db::Db;
+use crate::index::ScanPosition;
+use crate::key::Key;
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use crate::transfer::digest::EntryDigest;
+use crate::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_DB};
+use crate::transfer::log::{SealCost, UNIT_BYTES_MAX};
+use crate::transfer::record::Record;
+use crate::transfer::send_buffer::SendBuffer;
+use crate::value::ValueType;
+use crate::value::digest::of_bytes;
+use crate::value::dirty_elements::TrackerId;
+use crate::value::rdb::{self, PartSize};
+use larder_base::slot::Slot;
 
 /// Dirty keys that one step reads.
 const CHANGES_PER_STEP: usize = 128;

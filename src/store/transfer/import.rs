@@ -1,4 +1,4 @@
-//! Slot migration, target side: applies the source's records ([`crate::store::transfer::record`]) to slots that
+//! Slot migration, target side: applies the source's records ([`crate::transfer::record`]) to slots that
 //! stay hidden until this node owns them. Later records win.
 //!
 //! Records are applied in the source's order, and never change a slot outside this import, whatever they contain.
@@ -12,21 +12,19 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::slot::Slot;
-use crate::store::attributes::{Attributes, AttributesBuf, Freshness};
-use crate::store::db::{Db, Found};
-use crate::store::entry::{self, Metadata, Queue};
-use crate::store::key::Key;
-use crate::store::keyspace::{Keyspace, OutOfMemory};
-use crate::store::memory::arena::ArenaFull;
-use crate::store::put::NewValue;
-use crate::store::transfer::dirty_keys::MIGRATION_DB;
-use crate::store::transfer::record::{
-    BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError,
-};
-use crate::store::transfer::slots::PURGED_PER_STEP;
-use crate::store::value::rdb::{self, CollectionDelta};
-use crate::store::value::{Thresholds, Value, ValueType};
+use crate::attributes::{Attributes, AttributesBuf, Freshness};
+use crate::db::{Db, Found};
+use crate::entry::{self, Metadata, Queue};
+use crate::key::Key;
+use crate::keyspace::{Keyspace, OutOfMemory};
+use crate::memory::arena::ArenaFull;
+use crate::put::NewValue;
+use crate::transfer::dirty_keys::MIGRATION_DB;
+use crate::transfer::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError};
+use crate::transfer::slots::PURGED_PER_STEP;
+use crate::value::rdb::{self, CollectionDelta};
+use crate::value::{Thresholds, Value, ValueType};
+use larder_base::slot::Slot;
 
 /// Records that one call applies.
 pub const RECORDS_PER_STEP: usize = 128;
@@ -602,7 +600,7 @@ impl Db {
     }
 
     /// Restores the queue, frequency and last access that an entry had elsewhere.
-    pub(in crate::store) fn restore_access_stats(
+    pub(crate) fn restore_access_stats(
         &mut self,
         key: &Key<'_>,
         queue: Queue,

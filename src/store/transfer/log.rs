@@ -14,13 +14,13 @@ use std::sync::Arc;
 use ahash::RandomState;
 use bytes::Bytes;
 
-use crate::base::slot::Slot;
-use crate::store::cpu;
-use crate::store::local_slot::LocalSlot;
-use crate::store::transfer::block::{Block, Segment, filtered, put_frame};
-use crate::store::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
-use crate::store::transfer::record::{PART_BYTES, Record};
-use crate::store::transfer::send_buffer::{Piece, SendBuffer};
+use crate::cpu;
+use crate::local_slot::LocalSlot;
+use crate::transfer::block::{Block, Segment, filtered, put_frame};
+use crate::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
+use crate::transfer::record::{PART_BYTES, Record};
+use crate::transfer::send_buffer::{Piece, SendBuffer};
+use larder_base::slot::Slot;
 
 /// Length of the open block from which the log is dropped: a replica could not hold the unit. A single change may
 /// be longer.
@@ -53,7 +53,7 @@ pub struct ReplicationLog {
     /// For each slot of the shard, the block with its last change, or [`NOT_LOGGED`].
     slots: Vec<u64>,
     /// Number of the block that takes the present changes. It grows by one whenever a block is sealed.
-    pub(in crate::store) open_block: u64,
+    pub(crate) open_block: u64,
     /// Encoded changes of the open block.
     pub(super) records: Vec<u8>,
     /// The changes before `records`. There are none except while the block is being sealed.
@@ -99,7 +99,7 @@ impl ReplicationLog {
 
     /// Whether the changes of a slot are logged.
     #[inline]
-    pub(in crate::store) fn has_slot(&self, slot: LocalSlot) -> bool {
+    pub(crate) fn has_slot(&self, slot: LocalSlot) -> bool {
         self.last_change(slot).is_some()
     }
 
@@ -137,7 +137,7 @@ impl ReplicationLog {
     }
 
     /// Ends the log of a slot.
-    pub(in crate::store) fn remove_slot(&mut self, slot: LocalSlot) {
+    pub(crate) fn remove_slot(&mut self, slot: LocalSlot) {
         self.slots[slot.index()] = NOT_LOGGED;
     }
 
@@ -162,7 +162,7 @@ impl ReplicationLog {
     }
 
     /// Memory of the log that counts towards `maxmemory`, in bytes.
-    pub(in crate::store) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let uncounted_bytes = self.slots.len() * UNCOUNTED_BYTES_PER_SLOT;
         self.slots.capacity() * size_of::<u64>() + self.buffer_bytes().saturating_sub(uncounted_bytes)
     }
@@ -291,7 +291,7 @@ impl ReplicationLog {
 
     /// Drops all changes, so that every replica must copy its slots again. The caller must have taken the listed
     /// keys.
-    pub(in crate::store) fn drop_blocks(&mut self) {
+    pub(crate) fn drop_blocks(&mut self) {
         self.clear_listed();
         self.records = Vec::new();
         self.segments = Vec::new();
@@ -311,8 +311,8 @@ impl ReplicationLog {
     }
 
     /// Records that all logged slots were emptied at once. `slot_at` is
-    /// [`ShardMap::slot_at`](crate::store::key::ShardMap::slot_at).
-    pub(in crate::store) fn record_flush(&mut self, slot_at: impl Fn(usize, LocalSlot) -> Option<Slot>) {
+    /// [`ShardMap::slot_at`](crate::key::ShardMap::slot_at).
+    pub(crate) fn record_flush(&mut self, slot_at: impl Fn(usize, LocalSlot) -> Option<Slot>) {
         self.clear_listed();
         self.records.clear();
         for local in (0..self.slots.len()).map(LocalSlot::from_index) {
@@ -323,7 +323,7 @@ impl ReplicationLog {
     }
 
     /// Records that a slot has lost all its keys, if it is logged.
-    pub(in crate::store) fn record_clear(&mut self, local: LocalSlot, slot: Slot) {
+    pub(crate) fn record_clear(&mut self, local: LocalSlot, slot: Slot) {
         if self.has_slot(local) {
             self.slots[local.index()] = self.open_block;
             put_frame(local, &mut self.records, |out| Record::Clear { slot }.encode_into(out));

@@ -28,10 +28,10 @@
 //! Decoding never panics, allocates nothing, and rejects keys, values and parts longer than [`PART_BYTES`]. Every
 //! accepted record encodes to the same bytes.
 
-use crate::base::slot::Slot;
-use crate::store::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
-use crate::store::entry::{FREQUENCY_MAX, Queue};
-use crate::store::value::PackedEncoding;
+use crate::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
+use crate::entry::{FREQUENCY_MAX, Queue};
+use crate::value::PackedEncoding;
+use larder_base::slot::Slot;
 
 /// Longest key and value together in one record, and the longest part of a split entry.
 pub const PART_BYTES: usize = 256 * 1024;
@@ -386,10 +386,10 @@ mod tests {
     use proptest::{collection, option, prop_assert_eq, proptest};
 
     use super::{BodyKind, EntryMeta, PART_BYTES, Record, RecordError};
-    use crate::base::slot::Slot;
-    use crate::store::attributes::Attributes;
-    use crate::store::entry::Queue;
-    use crate::store::value::PackedEncoding;
+    use crate::attributes::Attributes;
+    use crate::entry::Queue;
+    use crate::value::PackedEncoding;
+    use larder_base::slot::Slot;
 
     fn meta() -> impl Strategy<Value = EntryMeta> {
         let queue = prop_oneof![Just(Queue::None), Just(Queue::Small), Just(Queue::Main)];

@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::base::slot::Slot;
-use crate::store::attributes::{Attributes, AttributesBuf};
-use crate::store::entry::Queue;
-use crate::store::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
+use crate::attributes::{Attributes, AttributesBuf};
+use crate::entry::Queue;
+use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
+use larder_base::slot::Slot;
 
 /// Records to send, in order.
 #[derive(Debug, Default)]
@@ -17,14 +17,14 @@ pub struct SendBuffer {
     pieces: VecDeque<Piece>,
     /// A buffer for reuse.
     spare_buffer: Vec<u8>,
-    pub(in crate::store) entries: u64,
+    pub(crate) entries: u64,
     /// Keys of large collections that the scan found.
-    pub(in crate::store) large_keys: VecDeque<Box<[u8]>>,
+    pub(crate) large_keys: VecDeque<Box<[u8]>>,
 }
 
 /// A part of a [`SendBuffer`].
 #[derive(Debug)]
-pub(in crate::store) enum Piece {
+pub(crate) enum Piece {
     Records(Vec<u8>),
     /// An entry, and the bytes of its key and value that were sent.
     Shared(SharedEntry, usize),
@@ -32,7 +32,7 @@ pub(in crate::store) enum Piece {
 
 /// An entry whose value is shared with the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::store) struct SharedEntry {
+pub(crate) struct SharedEntry {
     meta: EntryMeta,
     attributes: AttributesBuf,
     slot: Slot,
@@ -121,12 +121,12 @@ impl SendBuffer {
     }
 
     /// The pieces in order, without a copy of long values. No record may have been sent.
-    pub(in crate::store) fn into_pieces(self) -> impl Iterator<Item = Piece> {
+    pub(crate) fn into_pieces(self) -> impl Iterator<Item = Piece> {
         self.pieces.into_iter()
     }
 
     /// Appends an entry whose value is copied only on output.
-    pub(in crate::store) fn push_shared(
+    pub(crate) fn push_shared(
         &mut self,
         key: &[u8],
         slot: Slot,
@@ -139,7 +139,7 @@ impl SendBuffer {
     }
 
     /// Appends the removal of a key. A key that is too long for one record is sent as an expired entry.
-    pub(in crate::store) fn push_absent(&mut self, key: &[u8], slot: Slot) {
+    pub(crate) fn push_absent(&mut self, key: &[u8], slot: Slot) {
         if key.len() <= PART_BYTES {
             return Record::Absent { key }.encode_into(self.records_mut());
         }
@@ -155,7 +155,7 @@ impl SendBuffer {
     }
 
     /// The buffer for the records of small entries, at the end of the queue.
-    pub(in crate::store) fn records_mut(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn records_mut(&mut self) -> &mut Vec<u8> {
         if !matches!(self.pieces.back(), Some(Piece::Records(_))) {
             self.pieces.push_back(Piece::Records(std::mem::take(&mut self.spare_buffer)));
         }

@@ -5,19 +5,19 @@
 //! the lock all the time reserves the shard ([`Keyspace::reserved_shards`]), and no block may be sealed until its
 //! end.
 //!
-//! [`Keyspace::reserved_shards`]: crate::store::keyspace::Keyspace::reserved_shards
+//! [`Keyspace::reserved_shards`]: crate::keyspace::Keyspace::reserved_shards
 
 use std::sync::Arc;
 
-use crate::store::db::Db;
-use crate::store::key::Key;
-use crate::store::keyspace::Keyspace;
-use crate::store::keyspace::guard::ShardGuard;
-use crate::store::local_slot::LocalSlot;
-use crate::store::shard::Shard;
-use crate::store::transfer::block::Block;
-use crate::store::transfer::dirty_keys::MIGRATION_DB;
-use crate::store::transfer::log::{ReplicationLog, SealCost};
+use crate::db::Db;
+use crate::key::Key;
+use crate::keyspace::Keyspace;
+use crate::keyspace::guard::ShardGuard;
+use crate::local_slot::LocalSlot;
+use crate::shard::Shard;
+use crate::transfer::block::Block;
+use crate::transfer::dirty_keys::MIGRATION_DB;
+use crate::transfer::log::{ReplicationLog, SealCost};
 
 /// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
 const BACKLOG_SHARE: u64 = 8;

@@ -1,11 +1,11 @@
 //! Operations on whole slots while their owner changes: count, pause, hide, show and purge.
 
-use crate::base::slot::Slot;
-use crate::store::db::Db;
-use crate::store::index::ScanPosition;
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
-use crate::store::transfer::dirty_keys::MIGRATION_DB;
+use crate::db::Db;
+use crate::index::ScanPosition;
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use crate::transfer::dirty_keys::MIGRATION_DB;
+use larder_base::slot::Slot;
 
 /// Entries that one step of a purge removes.
 pub const PURGED_PER_STEP: usize = 512;

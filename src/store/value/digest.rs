@@ -2,10 +2,10 @@
 
 use siphasher::sip::SipHasher13;
 
-use crate::store::value::ValueRef;
-use crate::store::value::listpack::Element;
-use crate::store::value::stream::cursor::Direction;
-use crate::store::value::stream::id::StreamId;
+use crate::value::ValueRef;
+use crate::value::listpack::Element;
+use crate::value::stream::cursor::Direction;
+use crate::value::stream::id::StreamId;
 
 /// Bytes that one part of a large value reads: about 100 µs. Of a single longer element, only this many count.
 const PART_BYTES: usize = 128 * 1024;

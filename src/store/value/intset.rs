@@ -5,7 +5,7 @@
 //!
 //! [`Ints`] reads borrowed bytes; [`IntBuf`] owns and edits them. Invalid bytes never cause a panic.
 
-use crate::store::memory::size_class::size_class;
+use crate::memory::size_class::size_class;
 
 const HEADER_BYTES: usize = 8;
 /// Most integers, as in Redis: the array stays within 8 GiB.
@@ -239,7 +239,7 @@ impl IntBuf {
 #[cfg(test)]
 mod tests {
     use super::{IntBuf, Ints};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
     use std::collections::BTreeSet;
 
     #[test]

@@ -35,8 +35,8 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
-use crate::store::memory::size_class::size_class;
-use crate::store::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
+use crate::memory::size_class::size_class;
+use crate::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
 
 /// Limits of the packed encodings, named after Redis's directives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

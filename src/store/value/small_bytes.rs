@@ -6,7 +6,7 @@
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 
-use crate::store::memory::size_class::size_class;
+use crate::memory::size_class::size_class;
 
 /// Longest string that needs no allocation.
 pub const INLINE_MAX: usize = 22;

@@ -4,7 +4,7 @@ use larder::app::metrics_endpoint;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::hub::cluster::{AdminError, AdminRequest, NodeState, PeerStatus};
-use larder::hub::shutdown_signal::ShutdownMode;
+use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder::server::net::http::NotReady;
 use std::process::{Command, Output};
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use larder::config::sources::{self, Setting};
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
 use larder::hub::cluster::{AdminError, AdminRequest, NodeState, NodeStatus, PeerStatus};
-use larder::hub::shutdown_signal::ShutdownMode;
+use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder::server::Server;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, mpsc};

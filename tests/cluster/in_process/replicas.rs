@@ -20,7 +20,6 @@ use larder::cluster::slot_table::{ClientAddress, Member, SlotTable, TableChange,
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::peer::node::Node;
-use larder::peer::raft::WriteMode;
 use larder::peer::replication::anti_entropy;
 use larder::peer::replication::blocks::{BlockPart, put_change};
 use larder::peer::replication::receiver::ReplicaReceiver;
@@ -34,6 +33,7 @@ use larder::peer::transport::frame::{LinkClass, PeerHello};
 use larder::peer::transport::net::TcpNet;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::threads::NodeThreads;
+use larder::raft::WriteMode;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::shard_set::ShardSet;

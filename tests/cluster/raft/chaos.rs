@@ -13,7 +13,7 @@ use larder::base::rng::Rng;
 use larder::cluster::generation::Term;
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_table::TableChange;
-use larder::peer::raft::{Consensus, RaftStorage};
+use larder::raft::{Consensus, RaftStorage};
 use tokio::time::Instant;
 
 use crate::network::{Net, TIMEOUT, converge, id, member, run, table};

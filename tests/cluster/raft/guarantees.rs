@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder::cluster::id::ClusterId;
 use larder::cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
 use larder::cluster::slot_table::{ChangeError, MembershipState, TableChange};
-use larder::peer::raft::{ConfirmError, ProposeError, RaftStorage};
+use larder::raft::{ConfirmError, ProposeError, RaftStorage};
 use tokio::time::Instant;
 
 use crate::network::{Net, TIMEOUT, converge, id, member, run, table, until};

@@ -9,10 +9,10 @@ use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::slot_table::{ChangeError, ChangeResult, Member, SlotTable, TableChange};
-use larder::peer::raft::{Consensus, ProposeError, RaftStorage, RaftTransport, Timing, TransportFuture};
+use larder::raft::{Consensus, ProposeError, RaftStorage, RaftTransport, Timing, TransportFuture};
 
 /// The node timeout of all tests, which is the server's default.
-pub const TIMING: Timing = Timing { node_timeout_ms: 2000 };
+pub const TIMING: Timing = Timing { node_timeout_ms: 2000, align_pause: Duration::from_millis };
 /// The node timeout as a duration.
 pub const TIMEOUT: Duration = Duration::from_millis(TIMING.node_timeout_ms);
 

@@ -7,9 +7,7 @@ use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::slot_table::{ChangeError, TableChange};
-use larder::peer::raft::{
-    RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity,
-};
+use larder::raft::{RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity};
 
 use crate::network::{Net, TIMEOUT, converge, member, run, table, until};
 

@@ -3,7 +3,7 @@
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::cluster::voters::VoterCandidate;
-use larder::peer::raft::{Consensus, ConsensusError, RaftStorage, ReconfigureOutcome};
+use larder::raft::{Consensus, ConsensusError, RaftStorage, ReconfigureOutcome};
 
 use crate::network::{Net, TIMEOUT, converge, id, member, run, table, until};
 

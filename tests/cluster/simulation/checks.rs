@@ -8,9 +8,9 @@ use larder::base::slot::{SLOT_COUNT, Slot, slot_of};
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{SlotRange, SlotTable, TableVersion};
-use larder::hub::replication::WritePosition;
+use larder::hub::mailboxes::replication::WritePosition;
 use larder::peer::node::Node;
-use larder::peer::raft::RaftStatus;
+use larder::raft::RaftStatus;
 use larder::store::transfer::digest::SlotChecksum;
 
 use crate::current_copies::CurrentCopies;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use larder::base::rng::Rng;
-use larder::peer::raft::RaftStatus;
+use larder::raft::RaftStatus;
 
 use crate::World;
 use crate::host::Host;

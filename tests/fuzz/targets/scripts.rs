@@ -10,7 +10,7 @@ use larder::resp::args::{Args, OwnedArgs};
 use larder::resp::reply::Proto;
 use larder::script::engine::{CompiledCode, Engine, LuaEnvironment, RunInput};
 use larder::script::host::{Host, ScriptAbort, ScriptLogLevel};
-use larder::script::lib::{bit, cjson, cmsgpack, structs};
+use larder::script::stdlib::{bit, cjson, cmsgpack, structs};
 use mlua::{Function, Lua, LuaString};
 
 /// Memory limit of the interpreter in bytes.

@@ -3,7 +3,7 @@
 //! Any input is a valid message, a valid file, or an error. The file decoder also gets the input between a
 //! valid header and a valid checksum, as it would otherwise never run.
 
-use larder::peer::raft::{check_message, check_state_body, check_state_file};
+use larder::raft::{check_message, check_state_body, check_state_file};
 
 pub fn run(input: &[u8]) {
     let _ = check_message(input);

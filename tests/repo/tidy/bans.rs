@@ -41,13 +41,13 @@ const BANS: &[Ban] = &[
         words: &["for_each"],
         within: &["src/", "tests/"],
         // A method of mlua's tables, which saves the allocations of their iterator.
-        except: &["src/script/lib/cjson/write.rs", "src/script/lib/cmsgpack/write.rs"],
+        except: &["src/script/stdlib/cjson/write.rs", "src/script/stdlib/cmsgpack/write.rs"],
         instead: "write a for loop, or if let for an Option",
     },
     Ban {
         words: &["create_function"],
         within: &["src/"],
-        except: &["src/script/callback.rs", "src/script/lib/tests/mod.rs"],
+        except: &["src/script/callback.rs", "src/script/stdlib/tests/mod.rs"],
         instead: "use script::callback::create, which is safe at Lua's nesting limit",
     },
     Ban {
@@ -59,7 +59,7 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["unsafe"],
         within: &["src/", "tests/"],
-        except: &["src/store/cpu.rs", "src/script/c_api.rs", "src/lib.rs"],
+        except: &["src/store/cpu.rs", "src/script/c_api.rs"],
         instead: "it needs a measured gain or another real need, a stated invariant, a fuzz target and an exception here",
     },
     Ban {
@@ -71,7 +71,7 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["println!", "print!", "eprintln!", "eprint!"],
         within: &["src/"],
-        except: &["src/main.rs", "src/cli/mod.rs", "src/build.rs"],
+        except: &["src/main.rs", "src/cli/lib.rs", "src/build.rs"],
         instead: "log with tracing, or return the text to main",
     },
     Ban {
@@ -81,10 +81,10 @@ const BANS: &[Ban] = &[
         instead: "name what is imported",
     },
     Ban {
-        words: &["tokio", "async", "await"],
+        words: &["async", "await"],
         within: &["src/base/", "src/cluster", "src/command", "src/store", "src/resp", "src/config"],
         except: &[],
-        instead: "these layers are synchronous; sockets and tasks live in server",
+        instead: "these crates are synchronous; sockets and tasks live in server",
     },
     Ban {
         words: &["lock_key", "hold_key", "lock_shards", "relock_reserved"],
@@ -113,9 +113,9 @@ const BANS: &[Ban] = &[
             "src/peer/control/bootstrap_files.rs",
             "src/peer/control/doubles.rs",
             "src/peer/control/recovery.rs",
-            "src/peer/raft/network.rs",
-            "src/peer/raft/state_file.rs",
-            "src/peer/raft/storage.rs",
+            "src/raft/network.rs",
+            "src/raft/state_file.rs",
+            "src/raft/storage.rs",
             "src/peer/rpc/abridged.rs",
             "src/peer/rpc/message.rs",
             "src/peer/transport/frame.rs",

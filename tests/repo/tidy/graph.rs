@@ -21,8 +21,11 @@ fn circles_in_src_command_are_small() {
 }
 
 #[test]
-fn src_peer_has_no_circles() {
-    assert_none("circles of imports:", shown(&sources(), "peer", |_| true));
+fn peer_and_persistence_have_no_circles() {
+    let sources = sources();
+    for name in ["peer", "persistence"] {
+        assert_none("circles of imports:", shown(&sources, name, |_| true));
+    }
 }
 
 #[test]
@@ -34,19 +37,19 @@ fn circles_in_src_store_stay_within_a_folder() {
 fn violations_are_found() {
     let file = |path: &str, text: &str| Source::new(path, text);
     let files = [
-        file("src/store/mod.rs", "pub mod a;\npub mod index;\n#[cfg(test)]\nmod model;"),
+        file("src/store/lib.rs", "pub mod a;\npub mod index;\n#[cfg(test)]\nmod model;"),
         file("src/store/a.rs", "use super::index::b::B;"),
         file("src/store/index/mod.rs", "//! Index.\npub mod b;\npub mod c;"),
-        file("src/store/index/b.rs", "use super::c::C;\n#[cfg(test)]\nmod tests { use crate::store::a::A; }"),
+        file("src/store/index/b.rs", "use super::c::C;\n#[cfg(test)]\nmod tests { use crate::a::A; }"),
         file("src/store/index/c.rs", "fn f() { super::b::f() }"),
-        file("src/store/index/c/part.rs", "use crate::store::index::{c::C as D, b};"),
-        file("src/store/tests.rs", "use crate::store::a::A;"),
+        file("src/store/index/c/part.rs", "use crate::index::{c::C as D, b};"),
+        file("src/store/tests.rs", "use crate::a::A;"),
     ];
     let circle = BTreeSet::from(["store::index::b".to_owned(), "store::index::c".to_owned()]);
     assert_eq!(circles(&graph(&files, "store")), [circle]);
     assert!(shown(&files, "store", spans_folders).is_empty());
     assert_eq!(shown(&files, "store", |_| true).len(), 1);
-    let back = [&files[..], &[file("src/store/index/b/more.rs", "use crate::store::a::A;")]].concat();
+    let back = [&files[..], &[file("src/store/index/b/more.rs", "use crate::a::A;")]].concat();
     assert_eq!(shown(&back, "store", spans_folders), ["3 modules: store::a store::index::b store::index::c"]);
 }
 
@@ -111,10 +114,11 @@ fn graph(files: &[Source], folder: &str) -> Graph {
     graph
 }
 
-/// `command::strings` for `src/command/data/string/mod.rs`; `None` for files outside of `src`.
-pub fn module_of(path: &str) -> Option<String> {
+/// `command::data::string` for `src/command/data/string/mod.rs`; `None` for files outside of `src`.
+fn module_of(path: &str) -> Option<String> {
     let inside = path.strip_prefix("src/")?.strip_suffix(".rs")?;
-    Some(inside.strip_suffix("/mod").unwrap_or(inside).replace('/', "::"))
+    let folder = inside.strip_suffix("/mod").or(inside.strip_suffix("/lib"));
+    Some(folder.unwrap_or(inside).replace('/', "::"))
 }
 
 fn is_within(module: &str, outer: &str) -> bool {
@@ -160,7 +164,7 @@ fn resolve(files: &BTreeMap<String, &Source>, module: &str, path: &str) -> Optio
     let mut base = module.to_owned();
     let mut rest = path;
     if let Some(inside) = path.strip_prefix("crate::") {
-        base = String::new();
+        base = module.split("::").next()?.to_owned();
         rest = inside;
     }
     while let Some((first, behind)) =

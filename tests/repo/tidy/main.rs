@@ -1,4 +1,4 @@
-//! Rules for source files that no compiler checks: layers, import cycles, lengths, style, and banned calls and words.
+//! Rules for source files that no compiler checks: import cycles within a crate, lengths, style, and banned calls and words.
 //!
 //! Every rule reads plain text and knows neither macros nor types. Lists of exceptions may only shrink: an
 //! unnecessary exception fails its test. Each rule also has a test with a violation that it must find.
@@ -7,7 +7,6 @@ mod bans;
 mod commands;
 mod files;
 mod graph;
-mod layers;
 mod prose;
 mod scan;
 mod style;

@@ -16,12 +16,12 @@ use clap::{Args, value_parser};
 
 use super::POLL_INTERVAL;
 use super::collect::ClusterReport;
-use crate::base::clock::Clock;
-use crate::cli::cluster::demo::nodes::{MAXMEMORY, NODES, Node};
-use crate::cli::cluster::demo::story::Story;
-use crate::cli::signals;
-use crate::cli::watch::events::timed_line;
-use crate::cli::watch::fetch;
+use crate::cluster::demo::nodes::{MAXMEMORY, NODES, Node};
+use crate::cluster::demo::story::Story;
+use crate::signals;
+use crate::watch::events::timed_line;
+use crate::watch::fetch;
+use larder_base::clock::Clock;
 
 /// Longest wait for the cluster to form. It usually takes a second.
 const FORMATION_MAX_SECONDS: u64 = 60;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use crate::base::clock::Clock;
-use crate::cli::args::STEP_SECONDS;
-use crate::client::endpoint::{Endpoint, ServerTarget};
-use crate::config::environment::PREFIX;
+use crate::args::STEP_SECONDS;
+use larder_base::clock::Clock;
+use larder_client::endpoint::{Endpoint, ServerTarget};
+use larder_config::environment::PREFIX;
 
 pub(super) const NODES: usize = 3;
 /// `maxmemory` of each node. The default would promise the machine's memory three times.

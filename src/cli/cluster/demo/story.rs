@@ -1,10 +1,10 @@
 //! The demo's account of a crash and of the healing. All of it comes from the cluster's overview.
 
-use crate::base::text::{count, counted};
-use crate::cli::cluster::demo::nodes::NODES;
-use crate::cli::watch::events::{PrintedEvents, line, timed_line};
-use crate::cluster::health::Verdict;
-use crate::hub::overview::model::Overview;
+use crate::cluster::demo::nodes::NODES;
+use crate::watch::events::{PrintedEvents, line, timed_line};
+use larder_base::text::{count, counted};
+use larder_cluster::health::Verdict;
+use larder_hub::overview::model::Overview;
 
 /// The state that the user knows of.
 pub(super) struct Story {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::rng::Rng;
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
-use crate::resp::args::OwnedArgs;
+use larder_base::rng::Rng;
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
+use larder_resp::args::OwnedArgs;
 
 /// Reads of each kind in one pipeline, and the pause after it. Together they make at most 3,000 reads a second.
 const READS_PER_KIND: usize = 100;

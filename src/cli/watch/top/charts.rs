@@ -5,11 +5,11 @@ use std::ops::Range;
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 
-use crate::base::text::{count, duration, size};
-use crate::cli::table::Table;
-use crate::cli::watch::top::lines::{self, ACCENT, BAD, FAINT, GOOD, Lines, PLAIN, STRONG, WARNING};
-use crate::hub::events::Event;
-use crate::hub::overview::model::{CurvePoint, Load, Overview, Series};
+use crate::table::Table;
+use crate::watch::top::lines::{self, ACCENT, BAD, FAINT, GOOD, Lines, PLAIN, STRONG, WARNING};
+use larder_base::text::{count, duration, size};
+use larder_hub::events::Event;
+use larder_hub::overview::model::{CurvePoint, Load, Overview, Series};
 
 /// Bars from no eighth of a cell to all eight.
 const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];

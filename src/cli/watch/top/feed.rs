@@ -5,9 +5,9 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
 
-use crate::cli::watch::ask;
-use crate::client::endpoint::ServerTarget;
-use crate::hub::overview::model::Overview;
+use crate::watch::ask;
+use larder_client::endpoint::ServerTarget;
+use larder_hub::overview::model::Overview;
 
 /// The pause before each request.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -29,10 +29,10 @@ use std::io::{self, IsTerminal};
 use anyhow::Context;
 use clap::Args;
 
-use crate::cli::health::Output;
-use crate::cli::watch::{fetch, report};
-use crate::client::endpoint::ServerTarget;
-use crate::hub::overview::model::Overview;
+use crate::health::Output;
+use crate::watch::{fetch, report};
+use larder_client::endpoint::ServerTarget;
+use larder_hub::overview::model::Overview;
 
 /// Width of the report of `--once`. It has room for the longest name of a key.
 const REPORT_WIDTH: usize = 200;

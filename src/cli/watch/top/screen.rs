@@ -7,17 +7,15 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Widget};
 
-use crate::base::text::{counted, duration, time_of_day};
-use crate::cli::table::cut;
-use crate::cli::watch::report;
-use crate::cli::watch::top::charts::Period;
-use crate::cli::watch::top::lines::{
-    BAD, FAINT, GOOD, Lines, PLAIN, STRONG, WARNING, beside, labelled, wrapped,
-};
-use crate::cli::watch::top::tabs::{TABS, View};
-use crate::client::endpoint::Endpoint;
-use crate::cluster::health::Verdict;
-use crate::hub::overview::model::Overview;
+use crate::table::cut;
+use crate::watch::report;
+use crate::watch::top::charts::Period;
+use crate::watch::top::lines::{BAD, FAINT, GOOD, Lines, PLAIN, STRONG, WARNING, beside, labelled, wrapped};
+use crate::watch::top::tabs::{TABS, View};
+use larder_base::text::{counted, duration, time_of_day};
+use larder_client::endpoint::Endpoint;
+use larder_cluster::health::Verdict;
+use larder_hub::overview::model::Overview;
 
 /// The age from which an overview is outdated, although the next request has not failed yet.
 const OUTDATED_MS: u64 = 4000;

@@ -2,18 +2,18 @@
 
 use ratatui::text::Span;
 
-use crate::base::text::{count, counted, duration, size, time_of_day};
-use crate::cli::table::Table;
-use crate::cli::target::address_flags;
-use crate::cli::watch::advise::RULES_NOTE;
-use crate::cli::watch::report::{self, measured};
-use crate::cli::watch::top::charts::{self, latency, percent, rate};
-use crate::cli::watch::top::lines::{
+use crate::table::Table;
+use crate::target::address_flags;
+use crate::watch::advise::RULES_NOTE;
+use crate::watch::report::{self, measured};
+use crate::watch::top::charts::{self, latency, percent, rate};
+use crate::watch::top::lines::{
     self, ACCENT, BAD, FAINT, GOOD, LABEL_WIDTH, Lines, PLAIN, WARNING, labelled, paragraph, section, wrapped,
 };
-use crate::cli::watch::top::slots;
-use crate::client::endpoint::Endpoint;
-use crate::hub::overview::model::{Load, Overview};
+use crate::watch::top::slots;
+use larder_base::text::{count, counted, duration, size, time_of_day};
+use larder_client::endpoint::Endpoint;
+use larder_hub::overview::model::{Load, Overview};
 
 const DAY_MS: u64 = 86_400_000;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use ratatui::text::{Line, Span};
 
-use crate::base::slot::SLOT_COUNT;
-use crate::base::text::counted;
-use crate::cli::table::Table;
-use crate::cli::watch::top::lines::{self, ACCENT, BAD, FAINT, Lines, PLAIN, WARNING};
-use crate::hub::overview::model::{Condition, NodeRow, Overview, SlotRun};
+use crate::table::Table;
+use crate::watch::top::lines::{self, ACCENT, BAD, FAINT, Lines, PLAIN, WARNING};
+use larder_base::slot::SLOT_COUNT;
+use larder_base::text::counted;
+use larder_hub::overview::model::{Condition, NodeRow, Overview, SlotRun};
 
 /// The least width of a lane, with the gap before it. It has room for the title.
 const LANE_WIDTH_MIN: usize = 24;

@@ -1,14 +1,12 @@
 //! The tabs: which sections each has, and where they stand in a narrow and in a wide terminal.
 
-use crate::base::text::count;
-use crate::cli::watch::report::{self, measured};
-use crate::cli::watch::top::charts::{self, Period, rate};
-use crate::cli::watch::top::lines::{
-    LABEL_WIDTH, Lines, WARNING, beside, labelled, listed, section, stacked,
-};
-use crate::cli::watch::top::{sections, slots};
-use crate::client::endpoint::Endpoint;
-use crate::hub::overview::model::Overview;
+use crate::watch::report::{self, measured};
+use crate::watch::top::charts::{self, Period, rate};
+use crate::watch::top::lines::{LABEL_WIDTH, Lines, WARNING, beside, labelled, listed, section, stacked};
+use crate::watch::top::{sections, slots};
+use larder_base::text::count;
+use larder_client::endpoint::Endpoint;
+use larder_hub::overview::model::Overview;
 
 /// The least width for two columns.
 const WIDE: usize = 140;

@@ -10,12 +10,12 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use ratatui::style::{Color, Style};
 
-use crate::base::clock::Clock;
-use crate::cli::signals;
-use crate::cli::watch::top::feed;
-use crate::cli::watch::top::screen::Screen;
-use crate::client::endpoint::ServerTarget;
-use crate::hub::overview::model::Overview;
+use crate::signals;
+use crate::watch::top::feed;
+use crate::watch::top::screen::Screen;
+use larder_base::clock::Clock;
+use larder_client::endpoint::ServerTarget;
+use larder_hub::overview::model::Overview;
 
 /// The longest wait for a key, after which the loop looks for a reply or a signal.
 const KEY_WAIT: Duration = Duration::from_millis(100);

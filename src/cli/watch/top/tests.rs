@@ -6,10 +6,10 @@ use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::Rect;
 
 use super::screen::Screen;
-use crate::client::endpoint::Endpoint;
-use crate::cluster::health::Verdict;
-use crate::hub::events::{Event, EventKind};
-use crate::hub::overview::model::{
+use larder_client::endpoint::Endpoint;
+use larder_cluster::health::Verdict;
+use larder_hub::events::{Event, EventKind};
+use larder_hub::overview::model::{
     Advice, Check, Condition, CurvePoint, HotKey, Load, NodeRow, Overview, Series, SlotRun,
 };
 

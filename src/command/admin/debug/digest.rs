@@ -2,8 +2,8 @@
 //!
 //! Equal contents have equal digests, whatever their encoding. They differ from Redis's digests.
 
-use crate::store::db::{Db, Found};
-use crate::store::value::digest::{of_bytes, of_value};
+use larder_store::db::{Db, Found};
+use larder_store::value::digest::{of_bytes, of_value};
 
 /// A digest, of which 160 bits are shown.
 pub type ValueDigest = [u64; 3];

@@ -9,26 +9,26 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::base::glob;
-use crate::base::num::{parse_f64, parse_i64, parse_u64};
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
-use crate::command::core::spec::key_spec::{KeySpec, RO};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::command::data::object::encoding_name;
-use crate::config::choices::Allowed;
-use crate::hub::clients::{Client, flag};
-use crate::rdb::value_dump;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::{Proto, Reply};
-use crate::resp::shape::Shape;
-use crate::store::db::{Db, ExpiryUpdate, NewString};
-use crate::store::index::scan::ScanCursor;
-use crate::store::key::Key;
-use crate::store::value::ValueRef;
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::key_spec::{KeySpec, RO};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::data::object::encoding_name;
+use larder_base::glob;
+use larder_base::num::{parse_f64, parse_i64, parse_u64};
+use larder_config::choices::Allowed;
+use larder_hub::clients::{Client, flag};
+use larder_rdb::value_dump;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::{Proto, Reply};
+use larder_resp::shape::Shape;
+use larder_store::db::{Db, ExpiryUpdate, NewString};
+use larder_store::index::scan::ScanCursor;
+use larder_store::key::Key;
+use larder_store::value::ValueRef;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("debug", SUBCOMMANDS)

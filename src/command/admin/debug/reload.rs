@@ -3,13 +3,13 @@
 //! Keys and expiration times stay. The configuration selects the encodings of the decoded values.
 
 use super::{check_allowed, for_each_entry};
-use crate::command::core::context::Cx;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::db::{Db, ExpiryUpdate};
-use crate::store::key::Key;
-use crate::store::value::Thresholds;
-use crate::store::value::rdb::{self, Dialect};
+use crate::core::context::Cx;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::db::{Db, ExpiryUpdate};
+use larder_store::key::Key;
+use larder_store::value::Thresholds;
+use larder_store::value::rdb::{self, Dialect};
 
 /// Reloads the values of all databases and returns the first error at the end.
 pub fn reload(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

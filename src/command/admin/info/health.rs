@@ -1,10 +1,10 @@
 //! The INFO section with the verdict on this server or its cluster, and a line for each member. INFO shows it on
 //! request, and with `everything`. The gateway port shows it too, although it hides the cluster otherwise.
 
-use crate::cluster::forecast::Shortfall;
-use crate::cluster::slot_table::Member;
-use crate::command::admin::info::{InfoContext, InfoText};
-use crate::hub::overview::checks::check_losses;
+use crate::admin::info::{InfoContext, InfoText};
+use larder_cluster::forecast::Shortfall;
+use larder_cluster::slot_table::Member;
+use larder_hub::overview::checks::check_losses;
 
 pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let cx = &context.cx;

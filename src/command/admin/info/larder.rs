@@ -5,8 +5,8 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::command::admin::info::{InfoContext, InfoText};
-use crate::command::core::registry;
+use crate::admin::info::{InfoContext, InfoText};
+use crate::core::registry;
 
 pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;

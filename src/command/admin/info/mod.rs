@@ -9,17 +9,17 @@ mod persistence;
 mod sections;
 mod sentinel;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{LOADING, STALE};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge, SentinelRule};
-use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::hub::clients::flag;
-use crate::metrics::workers::Totals;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::memory::stats::RemovalStats;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{LOADING, STALE};
+use crate::core::spec::rules::{GatewayRule, NodeMerge, SentinelRule};
+use crate::core::spec::{CommandGroup, Spec, category};
+use larder_hub::clients::flag;
+use larder_metrics::workers::Totals;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::memory::stats::RemovalStats;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("info", info)

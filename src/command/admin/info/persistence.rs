@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use super::sections::zeros;
 use super::{InfoContext, InfoText};
-use crate::command::admin::persistence::replication::replicas;
-use crate::command::admin::persistence::save::last_save_seconds;
-use crate::hub::persistence::{ImportPhase, PrimaryLink, Restriction};
+use crate::admin::persistence::replication::replicas;
+use crate::admin::persistence::save::last_save_seconds;
+use larder_hub::mailboxes::persistence::{ImportPhase, PrimaryLink, Restriction};
 
 pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;

@@ -2,21 +2,21 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::base::os::{OS, OperatingSystem};
-use crate::base::version::{LARDER_COMMIT, LARDER_VERSION};
-use crate::command::admin::info::{InfoContext, InfoText};
-use crate::command::cache::rule_effects;
-use crate::command::cluster::{owned_slot_count, reachable_member_count};
-use crate::command::core::context::Cx;
-use crate::command::core::registry;
-use crate::config::container;
-use crate::config::types::human_memory as human;
-use crate::hub::Hub;
-use crate::hub::clients::{Client, flag};
-use crate::hub::pubsub::SubscriptionKind;
-use crate::metrics::allocator;
-use crate::metrics::counters::CounterSample;
-use crate::metrics::errors::ErrorCounts;
+use crate::admin::info::{InfoContext, InfoText};
+use crate::cache::rule_effects;
+use crate::cluster::{owned_slot_count, reachable_member_count};
+use crate::core::context::Cx;
+use crate::core::registry;
+use larder_base::os::{OS, OperatingSystem};
+use larder_base::text::human_memory as human;
+use larder_base::version::{self, LARDER_VERSION};
+use larder_config::container;
+use larder_hub::Hub;
+use larder_hub::clients::{Client, flag};
+use larder_hub::pubsub::SubscriptionKind;
+use larder_metrics::allocator;
+use larder_metrics::counters::CounterSample;
+use larder_metrics::errors::ErrorCounts;
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
@@ -26,7 +26,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let config = context.cx.worker.config();
     text.field("redis_version", config.redis_version);
     text.field("larder_version", LARDER_VERSION);
-    text.field("larder_commit", LARDER_COMMIT);
+    text.field("larder_commit", version::commit());
     text.field("redis_git_sha1", "00000000");
     text.field("redis_git_dirty", 0);
     text.field("redis_build_id", "0");

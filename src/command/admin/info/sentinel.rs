@@ -1,10 +1,10 @@
 //! INFO on the Sentinel port. It needs no permission, so it has nothing about the keys and the clients of other ports.
 
-use crate::base::version::LARDER_VERSION;
-use crate::command::admin::info::sections::zeros;
-use crate::command::admin::info::{InfoContext, InfoSection, InfoText, SectionVisibility};
-use crate::command::cluster::sentinel::{knows_master, other_sentinels};
-use crate::hub::clients::flag;
+use crate::admin::info::sections::zeros;
+use crate::admin::info::{InfoContext, InfoSection, InfoText, SectionVisibility};
+use crate::cluster::sentinel::{knows_master, other_sentinels};
+use larder_base::version::LARDER_VERSION;
+use larder_hub::clients::flag;
 
 pub(super) const SECTIONS: &[InfoSection] = &[
     InfoSection { name: "server", title: "Server", visibility: SectionVisibility::Always, write: server },

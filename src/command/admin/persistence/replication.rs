@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::base::num::parse_i64;
-use crate::command::cluster::{own_replicas, sentinel};
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{
+use crate::cluster::{own_replicas, sentinel};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE,
 };
-use crate::command::core::spec::rules::SentinelRule;
-use crate::command::core::spec::{CommandGroup, Spec, SpecBuilder, category};
-use crate::hub::clients::flag;
-use crate::hub::persistence::{ImportPhase, Restriction, SnapshotReceiver};
-use crate::rdb::version::RdbVersion;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::capture::walk::find_field_ttl_keys;
+use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::{CommandGroup, Spec, SpecBuilder, category};
+use larder_base::num::parse_i64;
+use larder_hub::clients::flag;
+use larder_hub::mailboxes::persistence::{ImportPhase, Restriction, SnapshotReceiver};
+use larder_rdb::version::RdbVersion;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::capture::walk::find_field_ttl_keys;
 
 /// Clients that receive a snapshot or wait for one. Each has a thread.
 const RECEIVERS_MAX: usize = 4;

@@ -1,14 +1,14 @@
 //! SAVE, BGSAVE, LASTSAVE and UPGRADE. Another thread does the work, so SAVE delays only its own client.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::hub::Hub;
-use crate::hub::persistence::{Restriction, SavePace, UpgradeRequest};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::{CommandGroup, Spec, category};
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::{Restriction, SavePace, UpgradeRequest};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -7,15 +7,15 @@
 use std::fmt::Write;
 
 use super::may_have_effects;
-use crate::base::num::parse_u64;
-use crate::command::cluster::gateway::merge;
-use crate::command::core::registry::Command;
-use crate::command::core::spec::rules::TimeoutArg;
-use crate::command::data::stream::read;
-use crate::command::dispatch::wait;
-use crate::hub::clients::blocked::WaitKind;
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::reply_framing::parse_array_header;
+use crate::cluster::gateway::merge;
+use crate::core::registry::Command;
+use crate::core::spec::rules::TimeoutArg;
+use crate::data::stream::read;
+use crate::dispatch::wait;
+use larder_base::num::parse_u64;
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::reply_framing::parse_array_header;
 
 /// Shortest timeout that is sent, because 0 means no timeout.
 const TIMEOUT_MIN_MS: u64 = 1;
@@ -146,8 +146,8 @@ fn last_id(reply: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::{RemoteBlockingCommand, unblock_request};
-    use crate::command::families;
-    use crate::resp::args::OwnedArgs;
+    use crate::families;
+    use larder_resp::args::OwnedArgs;
 
     fn command_at(line: &str, now_ms: u64) -> RemoteBlockingCommand {
         let args = OwnedArgs::from_slices(&line.split(' ').collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! The gateway's side of a command that [covers slots](crate::command::core::cover): asks the owners of the missing
+//! The gateway's side of a command that [covers slots](crate::core::cover): asks the owners of the missing
 //! slots in rounds, each with the latest slot table, until every slot is covered once.
 //!
 //! Slots that a node has not covered, because it is unreachable or has refused, are asked for again. The command fails when
@@ -13,20 +13,20 @@ use std::mem::take;
 use super::Hold;
 use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, read_integer, take_element};
 use super::plan::{PartTarget, PlannedPart, part};
-use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
-use crate::base::rng::Rng;
-use crate::cluster::id::NodeId;
-use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_set::SlotSet;
-use crate::command::core::cover::{format_ranges, parse_ranges};
-use crate::command::core::link::LinkMessage;
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::events::Removal;
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::reply_framing::parse_array_header;
+use crate::core::cover::{format_ranges, parse_ranges};
+use crate::core::link::LinkMessage;
+use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_base::rng::Rng;
+use larder_cluster::id::NodeId;
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_hub::clients::Client;
+use larder_hub::events::Removal;
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::reply_framing::parse_array_header;
 
 /// Progress of one command over all slots.
 pub struct Coverage {
@@ -148,8 +148,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster::slot_table::tests::{member, table_of};
-    use crate::resp::reply::Proto;
+    use larder_cluster::slot_table::examples::{member, table_of};
+    use larder_resp::reply::Proto;
 
     /// The view of a table in which one node owns all slots.
     fn view_with_owner(number: u8) -> RoutingView {

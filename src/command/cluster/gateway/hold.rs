@@ -4,14 +4,14 @@
 //! requests for that node then fail at once, or else each request of a pipeline or a page would wait for the whole time.
 
 use super::PartTarget;
-use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
-use crate::cluster::routing::{RoutingView, SlotLocation};
-use crate::command::core::context::WorkerState;
-use crate::command::core::session::Session;
-use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
-use crate::hub::persistence::Restriction;
-use crate::resp::error::Error;
+use crate::core::context::WorkerState;
+use crate::core::session::Session;
+use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
+use larder_cluster::routing::{RoutingView, SlotLocation};
+use larder_hub::Hub;
+use larder_hub::cluster::counters::increment;
+use larder_hub::mailboxes::persistence::Restriction;
+use larder_resp::error::Error;
 
 /// A request that has found no node to execute it.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +84,7 @@ impl Hold {
 /// # Errors
 /// As [`Hold::check`].
 #[cold]
-pub(in crate::command) fn hold_request(
+pub(crate) fn hold_request(
     hub: &Hub,
     worker: &WorkerState,
     session: &mut Session,
@@ -99,7 +99,7 @@ pub(in crate::command) fn hold_request(
 
 /// As [`hold_request`], for a request that waits until this node serves.
 #[cold]
-pub(in crate::command) fn hold_for_this_node(
+pub(crate) fn hold_for_this_node(
     hub: &Hub,
     worker: &WorkerState,
     session: &mut Session,

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
 
 use super::transaction::{ReplySource, write_replies};
-use crate::base::num::parse_i64;
-use crate::base::rng::Rng;
-use crate::hub::stats::usage::HOT_KEYS_MAX;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::reply_framing::{ReplyFramer, parse_array_header};
+use larder_base::num::parse_i64;
+use larder_base::rng::Rng;
+use larder_hub::stats::usage::HOT_KEYS_MAX;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::reply_framing::{ReplyFramer, parse_array_header};
 
 /// Error for replies that cannot be merged.
 pub(super) const UNEXPECTED_REPLY: Error = Error::Fixed("ERR another node sent an unexpected reply");
@@ -241,8 +241,8 @@ pub(super) fn take_element<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 #[cfg(test)]
 mod tests {
     use super::MergeRule;
-    use crate::base::rng::Rng;
-    use crate::resp::reply::{Proto, Reply};
+    use larder_base::rng::Rng;
+    use larder_resp::reply::{Proto, Reply};
 
     fn merged(rule: &MergeRule, parts: &[&str]) -> String {
         let mut reply = Reply::new(Proto::Resp2);

@@ -1,13 +1,13 @@
 //! Applies the [messages](LinkMessage) that a gateway sends over its link.
 
-use crate::command::admin::tracking;
-use crate::command::core::cover::parse_ranges;
-use crate::command::core::link::LinkMessage;
-use crate::command::core::session::{Origin, Session};
-use crate::hub::Hub;
-use crate::hub::security::user::user_id;
-use crate::resp::args::Args;
-use crate::resp::reply::Reply;
+use crate::admin::tracking;
+use crate::core::cover::parse_ranges;
+use crate::core::link::LinkMessage;
+use crate::core::session::{Origin, Session};
+use larder_hub::Hub;
+use larder_hub::security::user::user_id;
+use larder_resp::args::Args;
+use larder_resp::reply::Reply;
 
 /// Applies and answers a request if it is a message on a link. Returns false for any other request.
 #[inline]

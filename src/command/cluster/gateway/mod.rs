@@ -35,36 +35,32 @@ mod scripts;
 mod transaction;
 mod transfer;
 
-pub use crate::command::cluster::gateway::blocking::{
-    CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request,
-};
-pub use crate::command::cluster::gateway::caching::record_reads;
-pub use crate::command::cluster::gateway::coverage::Coverage;
-pub use crate::command::cluster::gateway::hold::Hold;
-pub(in crate::command) use crate::command::cluster::gateway::hold::hold_for_this_node;
-pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk, read_integer};
-pub use crate::command::cluster::gateway::messages::handle_message;
-pub use crate::command::cluster::gateway::scripts::remember_scripts;
-pub use crate::command::cluster::gateway::transaction::{SplitTransaction, has_part_run};
-pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
+pub use crate::cluster::gateway::blocking::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
+pub use crate::cluster::gateway::caching::record_reads;
+pub use crate::cluster::gateway::coverage::Coverage;
+pub use crate::cluster::gateway::hold::Hold;
+pub(crate) use crate::cluster::gateway::hold::hold_for_this_node;
+pub use crate::cluster::gateway::merge::{MergeRule, read_bulk, read_integer};
+pub use crate::cluster::gateway::messages::handle_message;
+pub use crate::cluster::gateway::scripts::remember_scripts;
+pub use crate::cluster::gateway::transaction::{SplitTransaction, has_part_run};
+pub use crate::cluster::gateway::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
 pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
 
-use crate::base::num::parse_i64;
-use crate::base::slot::{Slot, slot_in};
-use crate::cluster::routing::SlotLocation;
-use crate::command::cluster::gateway::transfer::names_other_database;
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
-use crate::command::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
-use crate::command::core::spec::rules::{GatewayRule, MultiRule, NodeMerge};
-use crate::command::data::keyspace::{existing_database, parse_database_number};
-use crate::command::dispatch::route::{
-    AdmitError, DataScope, admit_without_data, data_scope, needs_one_node,
-};
-use crate::config::Config;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::cluster::gateway::transfer::names_other_database;
+use crate::core::context::WorkerLocal;
+use crate::core::registry::Command;
+use crate::core::session::Session;
+use crate::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
+use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge};
+use crate::data::keyspace::{existing_database, parse_database_number};
+use crate::dispatch::route::{AdmitError, DataScope, admit_without_data, data_scope, needs_one_node};
+use larder_base::num::parse_i64;
+use larder_base::slot::{Slot, slot_in};
+use larder_cluster::routing::SlotLocation;
+use larder_config::Config;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// Returns whether a command may write or publish. The gateway does not repeat such a command after a lost
 /// connection. Scripts count, because their specs do not say whether they write.
@@ -81,8 +77,8 @@ fn watched_slot(session: &Session) -> Option<Slot> {
 }
 
 /// Decides for a gateway client whether a command runs here, retries or is forwarded.
-/// [`route::admit`](crate::command::dispatch::route::admit) decides for all others.
-pub(in crate::command) fn admit(
+/// [`route::admit`](crate::dispatch::route::admit) decides for all others.
+pub(crate) fn admit(
     worker: &mut WorkerLocal,
     session: &mut Session,
     command: &'static Command,
@@ -214,7 +210,7 @@ fn admit_select(
 
 /// Returns whether a gateway client that has sent this rejected request must be disconnected. Some clients ignore a
 /// failed SELECT, and would then write to the wrong database and flush it. So would a link, whose requests follow at once.
-pub(in crate::command) fn closes_after_rejection(
+pub(crate) fn closes_after_rejection(
     config: &Config,
     session: &Session,
     command: &Command,

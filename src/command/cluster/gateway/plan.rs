@@ -6,24 +6,24 @@
 use std::collections::HashMap;
 
 use super::{Coverage, KeyTransfer, MergeRule, SplitTransaction, may_have_effects};
-use crate::base::slot::{Slot, slot_of};
-use crate::cluster::id::NodeId;
-use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::Member;
-use crate::command::core::link::LinkMessage;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::session::Session;
-use crate::command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
-use crate::command::data::elements::parse_scan_cursor;
-use crate::command::data::keyspace::existing_database;
-use crate::command::data::scan::{OWNED, slot_of_cursor};
-use crate::command::data::string::multi::MsetexRequest;
-use crate::command::dispatch::wait;
-use crate::config::Config;
-use crate::hub::clients::blocked::WaitKind;
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
+use crate::core::link::LinkMessage;
+use crate::core::registry::{self, Command};
+use crate::core::session::Session;
+use crate::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
+use crate::data::elements::parse_scan_cursor;
+use crate::data::keyspace::existing_database;
+use crate::data::scan::{OWNED, slot_of_cursor};
+use crate::data::string::multi::MsetexRequest;
+use crate::dispatch::wait;
+use larder_base::slot::{Slot, slot_of};
+use larder_cluster::id::NodeId;
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::Member;
+use larder_config::Config;
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
 
 /// Destination of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -351,8 +351,8 @@ fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge, SlotMerge};
-    use crate::command::families;
+    use crate::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge, SlotMerge};
+    use crate::families;
 
     #[test]
     fn replies_are_merged_by_the_response_policy_of_redis() {

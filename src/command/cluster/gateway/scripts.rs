@@ -3,12 +3,12 @@
 //! Clients such as ioredis send a script once, and then only its digest, also within transactions. When the slot gets
 //! another owner, the gateway must be able to send the script there.
 
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::registry::{self, Command};
-use crate::command::core::session::Session;
-use crate::command::core::spec::rules::ScriptSource;
-use crate::command::scripting::eval::remember;
-use crate::resp::args::Args;
+use crate::core::context::WorkerLocal;
+use crate::core::registry::{self, Command};
+use crate::core::session::Session;
+use crate::core::spec::rules::ScriptSource;
+use crate::scripting::eval::remember;
+use larder_resp::args::Args;
 
 /// Caches the script of a forwarded request. For EXEC, these are the scripts of the queued commands.
 pub fn remember_scripts(worker: &mut WorkerLocal, session: &Session, args: Args<'_>) {

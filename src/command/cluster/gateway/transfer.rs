@@ -6,16 +6,16 @@
 //!
 //! The times in a value are those of the source's clock. The destination converts them by [`ClockReadings`].
 
-use crate::base::num::{parse_i64, parse_u64};
-use crate::base::slot::{Slot, slot_in};
-use crate::command::cluster::gateway::merge::read_bulk;
-use crate::command::core::link::{ClockReadings, LinkMessage};
-use crate::command::core::options::Options;
-use crate::command::core::spec::rules::TransferRule;
-use crate::command::data::keyspace::parse_database_number;
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
-use crate::resp::reply_framing::split_elements;
+use crate::cluster::gateway::merge::read_bulk;
+use crate::core::link::{ClockReadings, LinkMessage};
+use crate::core::options::Options;
+use crate::core::spec::rules::TransferRule;
+use crate::data::keyspace::parse_database_number;
+use larder_base::num::{parse_i64, parse_u64};
+use larder_base::slot::{Slot, slot_in};
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
+use larder_resp::reply_framing::split_elements;
 
 /// Asks a node for the time of its clock.
 pub const TIME_REQUEST: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
@@ -193,9 +193,9 @@ fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::{ClockReadings, KeyTransfer, SourceValue};
-    use crate::command::core::spec::rules::TransferRule;
-    use crate::resp::args::OwnedArgs;
-    use crate::resp::error::Error;
+    use crate::core::spec::rules::TransferRule;
+    use larder_resp::args::OwnedArgs;
+    use larder_resp::error::Error;
 
     fn transfer(rule: TransferRule, line: &str) -> Result<KeyTransfer, Error> {
         let args = OwnedArgs::from_slices(&line.split(' ').collect::<Vec<_>>());

@@ -1,21 +1,17 @@
 //! Builder of command specs. It checks them and derives attributes at compile time.
 
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::category::{self, Categories};
-use crate::command::core::spec::flags::{
-    ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUTH, PUBSUB, READONLY, WRITE,
-};
-use crate::command::core::spec::key_spec::{
-    BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS,
-};
-use crate::command::core::spec::rules::{
+use crate::core::spec::arg::Arg;
+use crate::core::spec::category::{self, Categories};
+use crate::core::spec::flags::{ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUTH, PUBSUB, READONLY, WRITE};
+use crate::core::spec::key_spec::{BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS};
+use crate::core::spec::rules::{
     AckRule, AuditRule, BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder, SentinelRule,
     TimeoutArg,
 };
-use crate::command::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
-use crate::hub::clients::blocked::WaitKind;
-use crate::resp::args::Args;
-use crate::resp::shape::Shape;
+use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::Args;
+use larder_resp::shape::Shape;
 
 /// Builder of a [`Spec`]; see [`finish`](Self::finish).
 #[derive(Clone, Copy)]

@@ -47,17 +47,17 @@ pub mod rules;
 
 pub use builder::SpecBuilder;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::category::Categories;
-use crate::command::core::spec::flags::{Flags, NOSCRIPT, PUBSUB};
-use crate::command::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
-use crate::command::core::spec::rules::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::category::Categories;
+use crate::core::spec::flags::{Flags, NOSCRIPT, PUBSUB};
+use crate::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
+use crate::core::spec::rules::{
     AckRule, BlockingRule, GatewayRule, MultiRule, NodeMerge, ScriptSource, SecretFinder,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Runs a command. `args[0]` is the command's name as sent; for a subcommand, `args[1]` is its name.
 ///
@@ -232,7 +232,7 @@ pub struct Spec {
     /// Accesses all shards although it has no keys. A transaction must then lock them all.
     pub all_shards: bool,
     /// Reads its keys, which are all its arguments or only the first, through `Data::get` and `Data::read_db` alone. So a
-    /// [hot key](crate::command::dispatch::locks::hot_reads) needs only the shared lock.
+    /// [hot key](crate::dispatch::locks::hot_reads) needs only the shared lock.
     pub shares_locks: bool,
     /// The most bytes that the key, its first argument, can gain by a gap, a move or a decompression.
     pub expansion: Option<fn(Args<'_>) -> usize>,

@@ -1,8 +1,8 @@
 //! How other modules treat a command: in transactions, through the gateway, while blocked, and as a script.
 //! They read these attributes of its spec, never its name.
 
-use crate::hub::clients::blocked::WaitKind;
-use crate::resp::args::Args;
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::Args;
 
 /// Treatment of a command after MULTI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum GatewayRule {
     EachSlot(SlotMerge),
     /// The owner of its two keys. If they have different slots, the gateway copies the value.
     TwoSlots(TransferRule),
-    /// The owners of all slots, until each slot is [covered](crate::command::core::cover) once.
+    /// The owners of all slots, until each slot is [covered](crate::core::cover) once.
     AllSlots(CoverMerge),
     /// FLUSHALL: as `AllSlots`, with the slots of all databases in use.
     AllDatabases,

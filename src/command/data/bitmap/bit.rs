@@ -1,18 +1,18 @@
 //! SETBIT and GETBIT: commands on single bits.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::bitmap::{bit_offset, find_for_growth, string_length, write_at};
-use crate::command::data::string::get_string;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::bitmap::{bit_offset, find_for_growth, string_length, write_at};
+use crate::data::string::get_string;
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -2,17 +2,17 @@
 //!
 //! All arguments are checked before the key is looked up, as in Redis since 7.2. The commands do not allocate.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::key_spec::{ACCESS, RO};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::string::get_string;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::key_spec::{ACCESS, RO};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::string::get_string;
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -206,7 +206,7 @@ fn leading_run(bytes: &[u8], byte: u8) -> usize {
 #[cfg(test)]
 mod tests {
     use super::{BitRange, RangeUnit, count_bits, find_bit};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     fn bit(bytes: &[u8], at: u64) -> bool {
         bytes[(at / 8) as usize] & (0x80u8 >> (at % 8)) != 0

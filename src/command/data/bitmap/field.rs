@@ -5,21 +5,21 @@
 
 use smallvec::SmallVec;
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, RO, RW, UPDATE, VARIABLE_FLAGS};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::bitmap::{bit_offset, find_for_growth, string_length, write_at};
-use crate::command::data::string::{find_string, get_string};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::Found;
-use crate::store::key::Key;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeyFlags, RO, RW, UPDATE, VARIABLE_FLAGS};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::bitmap::{bit_offset, find_for_growth, string_length, write_at};
+use crate::data::string::{find_string, get_string};
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::Found;
+use larder_store::key::Key;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -418,7 +418,7 @@ mod tests {
     use super::{
         FieldAction, FieldOperation, IntegerType, OverflowPolicy, WINDOW_BYTES, mask, read_bits, write_bits,
     };
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     #[test]
     fn writes_change_only_the_bits_of_their_field() {

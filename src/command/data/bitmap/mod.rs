@@ -9,12 +9,12 @@
 //! `proto-max-bulk-len` (a field of several bits may exceed it by a few bytes). Bits are changed in place, so
 //! that no command copies a long string.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::data::string::{edit, find_string};
-use crate::resp::error::Error;
-use crate::store::db::{Db, Found};
-use crate::store::key::Key;
+use crate::core::context::Cx;
+use crate::data::string::{edit, find_string};
+use larder_base::num::parse_i64;
+use larder_resp::error::Error;
+use larder_store::db::{Db, Found};
+use larder_store::key::Key;
 
 pub mod bit;
 pub mod count;

@@ -2,21 +2,21 @@
 //!
 //! The sources are combined one after the other, so that only the result is held in memory.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::elements::check_repeats;
-use crate::command::data::growth;
-use crate::command::data::string::get_string;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::{ExpiryUpdate, NewString};
-use crate::store::memory::arena::CELL_BYTES_MAX;
-use crate::store::value::Value;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::elements::check_repeats;
+use crate::data::growth;
+use crate::data::string::get_string;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::{ExpiryUpdate, NewString};
+use larder_store::memory::arena::CELL_BYTES_MAX;
+use larder_store::value::Value;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("bitop", bitop)

@@ -2,19 +2,19 @@
 
 use smallvec::SmallVec;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, WRITE};
-use crate::command::core::spec::key_spec::{RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::geo::geohash;
-use crate::command::data::geo::parse_point;
-use crate::command::data::zset::add::add_members;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::zset::AddOptions;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, WRITE};
+use crate::core::spec::key_spec::{RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::geo::geohash;
+use crate::data::geo::parse_point;
+use crate::data::zset::add::add_members;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::zset::AddOptions;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("geoadd", geoadd)

@@ -293,7 +293,7 @@ mod tests {
         GeoCell, GeoPoint, GeoShape, LATITUDE_MAX, cell_center, cell_of, deinterleave, distance,
         geohash_text, hash, interleave, is_valid,
     };
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
 
     fn point(longitude: f64, latitude: f64) -> GeoPoint {
         GeoPoint { longitude, latitude }

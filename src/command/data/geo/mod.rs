@@ -7,11 +7,11 @@
 //!
 //! Lengths are in metres, except in requests and replies.
 
-use crate::command::core::spec::arg::Arg;
-use crate::command::data::geo::geohash::GeoPoint;
-use crate::command::data::zset::parse_number;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::core::spec::arg::Arg;
+use crate::data::geo::geohash::GeoPoint;
+use crate::data::zset::parse_number;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 pub mod add;
 pub mod geohash;

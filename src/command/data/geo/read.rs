@@ -1,17 +1,17 @@
 //! GEODIST, GEOHASH and GEOPOS: distances and coordinates of members.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::key_spec::{ACCESS, RO};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::geo::geohash;
-use crate::command::data::geo::{UNITS, parse_unit, point_of, write_length, write_point};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::zset::SortedSet;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::key_spec::{ACCESS, RO};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::geo::geohash;
+use crate::data::geo::{UNITS, parse_unit, point_of, write_length, write_point};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

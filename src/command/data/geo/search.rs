@@ -6,26 +6,24 @@
 
 use std::cmp::Ordering;
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::elements::write_element;
-use crate::command::data::geo::geohash::{self, GeoPoint};
-use crate::command::data::geo::{
-    UNIT, hash_of, parse_point, parse_unit, point_of, write_length, write_point,
-};
-use crate::command::data::zset::{parse_number, store_members};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::value::listpack::Element;
-use crate::store::value::small_bytes::SmallBytes;
-use crate::store::value::zset::{ScoreBound, ScoreRange, SortedSet, SortedSetRef};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::elements::write_element;
+use crate::data::geo::geohash::{self, GeoPoint};
+use crate::data::geo::{UNIT, hash_of, parse_point, parse_unit, point_of, write_length, write_point};
+use crate::data::zset::{parse_number, store_members};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::value::listpack::Element;
+use larder_store::value::small_bytes::SmallBytes;
+use larder_store::value::zset::{ScoreBound, ScoreRange, SortedSet, SortedSetRef};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

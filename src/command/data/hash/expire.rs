@@ -9,21 +9,21 @@
 
 use smallvec::SmallVec;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::access::CreateMissing;
-use crate::command::data::expire::{ExpireCondition, ExpiryUnit, FIELD_CONDITION};
-use crate::command::data::hash::options::{FieldList, FieldOptions, unknown_option};
-use crate::command::data::hash::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::access::CreateMissing;
+use crate::data::expire::{ExpireCondition, ExpiryUnit, FIELD_CONDITION};
+use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
+use crate::data::hash::{
     CHANGED_KEY, FIELDS, KEY_AND_FIELDS, notify_edit, parse_expires_at_ms, parse_fields, require_hash,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::hash::Hash;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

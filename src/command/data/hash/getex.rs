@@ -1,24 +1,22 @@
 //! HGETEX and HSETEX: read or set hash fields together with their expiration.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::elements::write_element;
-use crate::command::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
-use crate::command::data::hash::options::{FieldList, FieldOptions, unknown_option};
-use crate::command::data::hash::{
-    FIELDS, edit_replying, notify_edit, parse_expires_at_ms, require_hash, write_nulls,
-};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::value::Thresholds;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::elements::write_element;
+use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
+use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
+use crate::data::hash::{FIELDS, edit_replying, notify_edit, parse_expires_at_ms, require_hash, write_nulls};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::value::Thresholds;
+use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

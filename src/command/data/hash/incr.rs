@@ -1,19 +1,19 @@
 //! HINCRBY and HINCRBYFLOAT: numbers are stored as text. A field keeps its expiration time.
 
-use crate::base::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
-use crate::base::num::{IntegerText, parse_i64};
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use larder_base::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
+use larder_base::num::{IntegerText, parse_i64};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -10,20 +10,20 @@
 //! Values are written from the hash straight into the reply. Expired fields are invisible to all commands. A hash
 //! that loses its last field is deleted, and the event `del` follows that of the command.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::command::data::access::KEY;
-use crate::command::data::expire::ExpiryUnit;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::key::Key;
-use crate::store::value::ValueType;
-use crate::store::value::hash::Hash;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
+use crate::data::access::{KEY, edit_error};
+use crate::data::expire::ExpiryUnit;
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::key::Key;
+use larder_store::value::ValueType;
+use larder_store::value::hash::Hash;
 
 pub mod expire;
 pub mod getex;
@@ -119,7 +119,7 @@ fn edit_replying<R>(
         Ok(edited) => Ok(Some(edited)),
         Err(error) => {
             cx.reply.truncate_to(mark);
-            Err(error.into())
+            Err(edit_error(error))
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Arguments of HSETEX, HGETEX and the HEXPIRE family, whose options may precede or follow `FIELDS numfields …`.
 
-use crate::base::num::parse_i64;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// The form of the list after `FIELDS numfields`.
 #[derive(Clone, Copy, Debug)]

@@ -1,20 +1,20 @@
 //! HRANDFIELD and HSCAN: random fields, and iteration.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::elements::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::elements::{
     RandomCount, ScanOptions, scan_position, write_element, write_repeated, write_scan,
 };
-use crate::command::data::hash::READ_KEY;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::{Proto, Reply};
-use crate::resp::shape::Shape;
-use crate::store::value::ValueType;
-use crate::store::value::hash::Hash;
-use crate::store::value::listpack::Element;
+use crate::data::hash::READ_KEY;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::{Proto, Reply};
+use larder_resp::shape::Shape;
+use larder_store::value::ValueType;
+use larder_store::value::hash::Hash;
+use larder_store::value::listpack::Element;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -1,15 +1,15 @@
 //! HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HEXISTS and HSTRLEN: read-only commands.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::elements::write_element;
-use crate::command::data::hash::{INSPECTED_KEY, KEY_AND_FIELD, KEY_ONLY, READ_KEY};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::hash::Hash;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::elements::write_element;
+use crate::data::hash::{INSPECTED_KEY, KEY_AND_FIELD, KEY_ONLY, READ_KEY};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

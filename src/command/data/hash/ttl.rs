@@ -2,14 +2,14 @@
 //!
 //! The reply is -2 for a missing field, and -1 for one that does not expire.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::flags::{FAST, READONLY};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::hash::{KEY_AND_FIELDS, READ_KEY, parse_fields};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::hash::Hash;
+use crate::core::context::Cx;
+use crate::core::spec::flags::{FAST, READONLY};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::hash::{KEY_AND_FIELDS, READ_KEY, parse_fields};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

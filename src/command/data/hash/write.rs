@@ -1,21 +1,21 @@
 //! HSET, HMSET, HSETNX, HDEL and HGETDEL: commands that set or delete fields.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, RW};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::elements::write_element;
-use crate::command::data::hash::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, RW};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::elements::write_element;
+use crate::data::hash::{
     CHANGED_KEY, KEY_AND_FIELDS, edit_replying, notify_edit, parse_fields, require_hash, write_nulls,
 };
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -1,22 +1,22 @@
 //! BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH: like the commands without a B, but they block the client until an
 //! element is available.
 
-use crate::command::core::context::Cx;
-use crate::command::core::pending_wait::TimeoutReply;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::command::core::spec::rules::TimeoutArg;
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
-use crate::command::data::list::pop::{KEY_AND_ELEMENTS, LmpopRequest};
-use crate::command::data::list::{ENDS, parse_end, pop_elements};
-use crate::command::dispatch::wait::{self, WaitRequest};
-use crate::hub::clients::blocked::WaitKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::list::ListEnd;
+use crate::core::context::Cx;
+use crate::core::pending_wait::TimeoutReply;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
+use crate::core::spec::rules::TimeoutArg;
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
+use crate::data::list::pop::{KEY_AND_ELEMENTS, LmpopRequest};
+use crate::data::list::{ENDS, parse_end, pop_elements};
+use crate::dispatch::wait::{self, WaitRequest};
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::list::ListEnd;
 use smallvec::SmallVec;
 
 /// Rows of the command table.

@@ -1,19 +1,19 @@
 //! LSET, LINSERT, LREM and LTRIM: commands that change a list at any position.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, WRITE};
-use crate::command::core::spec::key_spec::{DELETE, INSERT, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::list::read::out_of_symmetric_range;
-use crate::command::data::list::{notify_removed, parse_index, resolve_range};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::list::{List, ListEnd};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, WRITE};
+use crate::core::spec::key_spec::{DELETE, INSERT, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::list::read::out_of_symmetric_range;
+use crate::data::list::{notify_removed, parse_index, resolve_range};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::list::{List, ListEnd};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -1,19 +1,19 @@
 //! LMOVE and RPOPLPUSH: move an element from one list to another, or within one list.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RW};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::CreateMissing;
-use crate::command::data::list::{ENDS, notify_popped, parse_end, push_event};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::key::Key;
-use crate::store::value::list::{List, ListEnd};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RW};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::CreateMissing;
+use crate::data::list::{ENDS, notify_popped, parse_end, push_event};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::key::Key;
+use larder_store::value::list::{List, ListEnd};
 use smallvec::SmallVec;
 
 /// Longest element that is moved without an allocation.

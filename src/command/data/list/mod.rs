@@ -10,17 +10,17 @@
 //! A list that loses its last element is deleted. Elements are written from the value straight into the reply.
 //! Only those that move to another key are copied.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::data::access::CreateMissing;
-use crate::command::data::elements::write_element;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::key::Key;
-use crate::store::value::list::{List, ListEnd, ListRef};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::data::access::CreateMissing;
+use crate::data::elements::write_element;
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::key::Key;
+use larder_store::value::list::{List, ListEnd, ListRef};
 
 pub mod blocking;
 pub mod edit;

@@ -1,18 +1,18 @@
 //! LPOP, RPOP and LMPOP: remove and return elements from one end of a list.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::list::{ENDS, parse_end, pop_elements};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::list::ListEnd;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::access::KEY;
+use crate::data::list::{ENDS, parse_end, pop_elements};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::list::ListEnd;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -1,18 +1,18 @@
 //! LPUSH, RPUSH, LPUSHX and RPUSHX: add elements to one end of a list.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{INSERT, KeySpec, RW};
-use crate::command::core::spec::{CommandGroup, Handler, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::list::push_event;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::list::{List, ListEnd};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{INSERT, KeySpec, RW};
+use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::list::push_event;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::list::{List, ListEnd};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

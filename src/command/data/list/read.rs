@@ -1,21 +1,21 @@
 //! LLEN, LRANGE, LINDEX and LPOS: read-only commands.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY};
-use crate::command::core::spec::key_spec::{ACCESS, RO};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::elements::write_element;
-use crate::command::data::list::{parse_index, resolve_range};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::value::list::{List, ListRef};
-use crate::store::value::listpack::{Element, Needle};
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY};
+use crate::core::spec::key_spec::{ACCESS, RO};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::elements::write_element;
+use crate::data::list::{parse_index, resolve_range};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::value::list::{List, ListRef};
+use larder_store::value::listpack::{Element, Needle};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

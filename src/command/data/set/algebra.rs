@@ -5,24 +5,24 @@
 
 use smallvec::SmallVec;
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::data::Data;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::command::data::elements::check_repeats;
-use crate::command::data::elements::write_element;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::key::Key;
-use crate::store::value::listpack::Element;
-use crate::store::value::set::{Set, SetRef};
-use crate::store::value::{Collection, Thresholds, Typed};
+use crate::core::context::Cx;
+use crate::core::data::Data;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::data::elements::check_repeats;
+use crate::data::elements::write_element;
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::key::Key;
+use larder_store::value::listpack::Element;
+use larder_store::value::set::{Set, SetRef};
+use larder_store::value::{Collection, Thresholds, Typed};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

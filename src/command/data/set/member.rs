@@ -1,19 +1,19 @@
 //! SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD, SMEMBERS and SSCAN: commands on the members of one set.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RO, RW};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::elements::{ScanOptions, scan_position, write_element, write_scan};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::value::ValueType;
-use crate::store::value::set::Set;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RO, RW};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::elements::{ScanOptions, scan_position, write_element, write_scan};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::value::ValueType;
+use larder_store::value::set::Set;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

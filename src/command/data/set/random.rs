@@ -1,20 +1,20 @@
 //! SPOP and SRANDMEMBER: random members.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, RO, RW};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::elements::{RandomCount, write_element, write_repeated};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::key::Key;
-use crate::store::value::set::Set;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, RO, RW};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{KEY, edit_error};
+use crate::data::elements::{RandomCount, write_element, write_repeated};
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::key::Key;
+use larder_store::value::set::Set;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -81,24 +81,28 @@ fn pop(cx: &mut Cx<'_>, key: &Key<'_>, count: Option<usize>) -> Result<Option<(u
     let Some(found) = cx.data.find_for_update(key) else { return Ok(None) };
     let reply = &mut *cx.reply;
     let rng = &mut cx.worker.rng;
-    let edited = cx.data.db(key).edit_value(key, Some(found), cx.now_ms, |set: &mut Set| {
-        let len = set.as_ref().len();
-        let popped = count.unwrap_or(1).min(len);
-        if count.is_some() {
-            reply.set(popped);
-        }
-        if popped == len {
-            for member in set.as_ref().iter() {
-                write_element(reply, member);
+    let edited = cx
+        .data
+        .db(key)
+        .edit_value(key, Some(found), cx.now_ms, |set: &mut Set| {
+            let len = set.as_ref().len();
+            let popped = count.unwrap_or(1).min(len);
+            if count.is_some() {
+                reply.set(popped);
             }
-            *set = Set::new();
-        } else {
-            for _ in 0..popped {
-                set.pop(rng, |member| write_element(reply, member));
+            if popped == len {
+                for member in set.as_ref().iter() {
+                    write_element(reply, member);
+                }
+                *set = Set::new();
+            } else {
+                for _ in 0..popped {
+                    set.pop(rng, |member| write_element(reply, member));
+                }
             }
-        }
-        EditOutcome::changed_if(popped > 0, popped)
-    })?;
+            EditOutcome::changed_if(popped > 0, popped)
+        })
+        .map_err(edit_error)?;
     Ok(Some(edited))
 }
 

@@ -10,19 +10,19 @@
 //!
 //! ALPHA compares all bytes in every locale. Redis stops at the first NUL byte unless the result is stored.
 
-use crate::base::limits::REPEATS_MAX;
-use crate::base::num::parse_i64;
-use crate::base::slot::{Slot, slot_of};
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::category::{DANGEROUS, LIST, SET, SORTEDSET};
-use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::sort::pattern::SortPattern;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::category::{DANGEROUS, LIST, SET, SORTEDSET};
+use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::sort::pattern::SortPattern;
+use larder_base::limits::REPEATS_MAX;
+use larder_base::num::parse_i64;
+use larder_base::slot::{Slot, slot_of};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 use smallvec::SmallVec;
 
 mod pattern;
@@ -246,8 +246,8 @@ fn parse_and_run(cx: &mut Cx<'_>, args: Args<'_>, may_store: bool) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::{find_keys, pattern_slot};
-    use crate::base::slot::slot_of;
-    use crate::resp::args::OwnedArgs;
+    use larder_base::slot::slot_of;
+    use larder_resp::args::OwnedArgs;
 
     #[test]
     fn patterns_with_a_fixed_tag_have_a_slot() {

@@ -1,10 +1,10 @@
 //! The patterns of BY and GET: the key, and optionally the field, that an element refers to.
 
-use crate::base::num::IntegerText;
-use crate::command::core::data::Data;
-use crate::store::key::Key;
-use crate::store::value::ValueRef;
-use crate::store::value::listpack::Element;
+use crate::core::data::Data;
+use larder_base::num::IntegerText;
+use larder_store::key::Key;
+use larder_store::value::ValueRef;
+use larder_store::value::listpack::Element;
 
 /// Longest decimal form of an integer.
 const INTEGER_TEXT_MAX: usize = 20;

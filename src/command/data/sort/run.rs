@@ -2,18 +2,18 @@
 //!
 //! Elements are borrowed from their value while they are sorted. Only stored results are copied.
 
-use crate::base::num::parse_f64;
-use crate::command::core::context::Cx;
-use crate::command::core::data::Data;
-use crate::command::data::growth;
-use crate::command::data::sort::pattern::{Lookups, TextRef, locked_value};
-use crate::command::data::sort::{Limit, SortOptions};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::store::key::Key;
-use crate::store::value::list::{List, ListEnd};
-use crate::store::value::{Thresholds, Value, ValueRef};
+use crate::core::context::Cx;
+use crate::core::data::Data;
+use crate::data::growth;
+use crate::data::sort::pattern::{Lookups, TextRef, locked_value};
+use crate::data::sort::{Limit, SortOptions};
+use larder_base::num::parse_f64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_store::key::Key;
+use larder_store::value::list::{List, ListEnd};
+use larder_store::value::{Thresholds, Value, ValueRef};
 use std::cmp::Ordering;
 use std::ops::Range;
 

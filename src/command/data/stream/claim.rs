@@ -3,24 +3,24 @@
 //! A pending entry that was deleted from the stream cannot be claimed. It is removed from the pending entries
 //! instead.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, WRITE};
-use crate::command::core::spec::key_spec::{DELETE, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::stream::{
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, WRITE};
+use crate::core::spec::key_spec::{DELETE, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::stream::{
     ENTRY, consumer_or_new, edit, no_key_or_group, notify_consumer_created, parse_id, parse_start, quoted,
     write_entry, write_id,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::stream::{
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::stream::{
     ConsumerGroup as Readers, ConsumerId, EntryCursor, Nack, StreamEntries, StreamId,
 };
 

@@ -1,21 +1,21 @@
 //! XGROUP: creates, changes and removes consumer groups and consumers.
 
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, Flags, WRITE};
-use crate::command::core::spec::key_spec::{DELETE, INSERT, KeySpec, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
-use crate::command::data::access::CreateMissing;
-use crate::command::data::stream::{
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, Flags, WRITE};
+use crate::core::spec::key_spec::{DELETE, INSERT, KeySpec, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
+use crate::data::access::CreateMissing;
+use crate::data::stream::{
     BoxedStream, no_group, notify_consumer_created, parse_any_id, parse_id, parse_integer,
 };
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::stream::{self, Stream, StreamMeta};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::stream::{self, Stream, StreamMeta};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("xgroup", SUBCOMMANDS)

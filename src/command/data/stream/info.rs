@@ -1,19 +1,19 @@
 //! XINFO: details of a stream, its consumer groups and their consumers.
 
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO};
-use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::command::data::stream::{
+use crate::admin::introspect::help_row;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::key_spec::{ACCESS, KeySpec, RO};
+use crate::core::spec::{CommandGroup, Spec, category};
+use crate::data::stream::{
     BoxedStream, ENTRY, no_group, parse_integer, write_entries, write_entry, write_id,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::value::stream::{Consumer, ConsumerGroup as Readers, Direction, Nack, Stream, StreamId};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Direction, Nack, Stream, StreamId};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("xinfo", SUBCOMMANDS)

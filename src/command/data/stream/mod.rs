@@ -13,17 +13,18 @@
 //! Each command checks its options before or after the lookup of the key, as in Redis, because the order decides
 //! which error a client sees. WATCH ignores changes of consumer groups.
 
-use crate::base::num::parse_i64;
-use crate::command::core::data::Data;
-use crate::command::data::elements::write_element;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::key::Key;
-use crate::store::value::stream::{
+use crate::core::data::Data;
+use crate::data::access::edit_error;
+use crate::data::elements::write_element;
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::key::Key;
+use larder_store::value::stream::{
     ConsumerGroup, ConsumerId, EntryCursor, IdText, Stream, StreamEntries, StreamId,
 };
 use std::borrow::Cow;
@@ -106,7 +107,7 @@ fn pairs(args: Args<'_>, index: usize) -> impl ExactSizeIterator<Item = (&[u8], 
 
 /// Edits the stream under a key, or a new one.
 ///
-/// Unlike [`Cx::edit`](crate::command::core::context::Cx), it lets the caller write the reply at the same time.
+/// Unlike [`Cx::edit`](crate::core::context::Cx), it lets the caller write the reply at the same time.
 fn edit<R>(
     data: &mut Data<'_>,
     key: &Key<'_>,
@@ -114,7 +115,7 @@ fn edit<R>(
 ) -> Result<(R, KeyOutcome), Error> {
     let found = data.find_for_update(key);
     let now_ms = data.now_ms();
-    Ok(data.db(key).edit_value::<BoxedStream, R>(key, found, now_ms, |stream| edit(stream))?)
+    data.db(key).edit_value::<BoxedStream, R>(key, found, now_ms, |stream| edit(stream)).map_err(edit_error)
 }
 
 /// Finds or creates a consumer, and returns whether it was created.

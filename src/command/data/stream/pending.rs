@@ -1,20 +1,20 @@
 //! XACK and XPENDING: entries that were delivered to a consumer but not yet acknowledged.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::stream::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::stream::{
     BoxedStream, no_key_or_group, parse_count, parse_end, parse_id, parse_integer, parse_start, write_id,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::stream::{Consumer, ConsumerGroup as Readers, Nack, StreamId};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Nack, StreamId};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

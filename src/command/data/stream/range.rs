@@ -1,17 +1,17 @@
 //! XLEN, XRANGE and XREVRANGE: the length of a stream, and ranges of entries.
 
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY};
-use crate::command::core::spec::key_spec::{ACCESS, RO};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::stream::{BoxedStream, ENTRY, parse_count, parse_end, parse_start, write_entries};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::stream::Direction;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY};
+use crate::core::spec::key_spec::{ACCESS, RO};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::stream::{BoxedStream, ENTRY, parse_count, parse_end, parse_start, write_entries};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::stream::Direction;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -4,28 +4,28 @@
 //! one of its streams changes. It then has the same result as a new command, except that `$` keeps the meaning
 //! that it had at first.
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::pending_wait::TimeoutReply;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{BLOCKING, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, RO};
-use crate::command::core::spec::rules::TimeoutArg;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::elements::check_repeats;
-use crate::command::data::stream::{
+use crate::core::context::Cx;
+use crate::core::pending_wait::TimeoutReply;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{BLOCKING, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, RO};
+use crate::core::spec::rules::TimeoutArg;
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::elements::check_repeats;
+use crate::data::stream::{
     BoxedStream, ENTRY, consumer_or_new, edit, notify_consumer_created, parse_count, parse_id, quoted,
     write_entries, write_entry, write_id, write_if_present,
 };
-use crate::command::dispatch::wait::{self, WaitRequest};
-use crate::hub::clients::blocked::WaitKind;
-use crate::resp::args::{Args, OwnedArgs};
-use crate::resp::error::Error;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::{Proto, Reply};
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::stream::{
+use crate::dispatch::wait::{self, WaitRequest};
+use larder_base::num::parse_i64;
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::error::Error;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::{Proto, Reply};
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::stream::{
     ConsumerGroup as Readers, ConsumerId, Direction, IdText, Nack, Stream, StreamEntries, StreamId,
 };
 use smallvec::SmallVec;
@@ -79,7 +79,7 @@ const BY_STREAM: Shape = Shape::OneOf(&[
 ]);
 
 /// Positions of the parts of an XREAD or XREADGROUP request.
-pub(in crate::command) struct XreadLayout {
+pub(crate) struct XreadLayout {
     /// Index of the timeout, if the request may block.
     pub block_at: Option<usize>,
     /// Index of the first key.
@@ -91,7 +91,7 @@ pub(in crate::command) struct XreadLayout {
 /// Finds the parts of a request, or `None` if it is malformed.
 ///
 /// The options are parsed as by the command itself, because STREAMS can also be the name of a group.
-pub(in crate::command) fn layout(args: Args<'_>) -> Option<XreadLayout> {
+pub(crate) fn layout(args: Args<'_>) -> Option<XreadLayout> {
     let mut at = 1;
     let mut block_at = None;
     loop {

@@ -1,19 +1,19 @@
 //! XDEL and XSETID: remove entries, and change the metadata of a stream.
 
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{DELETE, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::stream::{BoxedStream, parse_id, parse_integer};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::stream::{StreamEntries, StreamId};
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{DELETE, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::stream::{BoxedStream, parse_id, parse_integer};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::stream::{StreamEntries, StreamId};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

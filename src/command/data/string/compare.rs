@@ -2,17 +2,17 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeyFlags, RM, RO, RW, VARIABLE_FLAGS};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::string::{find_string, get_string};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::key::Key;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, KeyFlags, RM, RO, RW, VARIABLE_FLAGS};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::string::{find_string, get_string};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::key::Key;
 
 /// Hexadecimal digits of a digest.
 const DIGEST_DIGITS: usize = 16;

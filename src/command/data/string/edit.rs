@@ -3,22 +3,22 @@
 //! No string grows beyond `proto-max-bulk-len`, or by more than `maxmemory`. As in Redis, OBJECT ENCODING then
 //! shows "raw".
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{INSERT, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::growth;
-use crate::command::data::string::{find_string, store};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::{ExpiryUpdate, Found};
-use crate::store::key::Key;
-use crate::store::string_edit::StringBuffer;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{INSERT, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::growth;
+use crate::data::string::{find_string, store};
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::{ExpiryUpdate, Found};
+use larder_store::key::Key;
+use larder_store::string_edit::StringBuffer;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -3,20 +3,20 @@
 //! The expiration stays. An integer whose text keeps its length is overwritten in place. Only INCRBYFLOAT
 //! allocates.
 
-use crate::base::long_double::{DecimalAddError, add_decimals};
-use crate::base::num::{IntegerText, parse_i64};
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::string::{find_string, store};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::ExpiryUpdate;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::string::{find_string, store};
+use larder_base::long_double::{DecimalAddError, add_decimals};
+use larder_base::num::{IntegerText, parse_i64};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::ExpiryUpdate;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -1,25 +1,25 @@
 //! INCREX: increments an integer or a floating-point number within bounds, and sets its expiration in the same step.
 
-use crate::base::long_double::{self, LongDouble, ParsedDecimal};
-use crate::base::num::parse_i64;
-use crate::command::cache::rule_effects;
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::expire::GETEX_EXPIRATION;
-use crate::command::data::string::set_options::{Expiration, parse_expires_at_ms};
-use crate::command::data::string::{find_string, store};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::db::{ExpiryUpdate, Found};
-use crate::store::key::Key;
+use crate::cache::rule_effects;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::expire::GETEX_EXPIRATION;
+use crate::data::string::set_options::{Expiration, parse_expires_at_ms};
+use crate::data::string::{find_string, store};
+use larder_base::long_double::{self, LongDouble, ParsedDecimal};
+use larder_base::num::parse_i64;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::db::{ExpiryUpdate, Found};
+use larder_store::key::Key;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("increx", increx)

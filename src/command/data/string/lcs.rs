@@ -8,20 +8,20 @@
 
 use bytes::Bytes;
 
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::string::get_string;
-use crate::command::dispatch::locks;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::resp::shape::Shape;
-use crate::store::db::Found;
-use crate::store::key::Key;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::key_spec::{ACCESS, KeySpec, RO};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::string::get_string;
+use crate::dispatch::locks;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_resp::shape::Shape;
+use larder_store::db::Found;
+use larder_store::key::Key;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::new("lcs", lcs)
@@ -247,8 +247,8 @@ fn write_ranges(reply: &mut Reply, matches: &CommonSubsequence, options: LcsRequ
 #[cfg(test)]
 mod tests {
     use super::{CommonSubsequence, LcsRequest, MatchingRange, common_length};
-    use crate::resp::args::OwnedArgs;
-    use crate::resp::error::Error;
+    use larder_resp::args::OwnedArgs;
+    use larder_resp::error::Error;
     use proptest::prelude::{prop_assert, prop_assert_eq, proptest};
 
     fn find(left: &str, right: &str) -> CommonSubsequence {

@@ -13,14 +13,14 @@
 //! A command must check the type of an entry with [`require_string`] before it reads the value. A value is copied
 //! once, from the request into the store. Long values are shared with replies instead of copied.
 
-use crate::command::core::context::Cx;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
-use crate::store::db::{Db, ExpiryUpdate, Found, NewString, StringValue};
-use crate::store::key::Key;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::{Value, ValueType};
+use crate::core::context::Cx;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
+use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StringValue};
+use larder_store::key::Key;
+use larder_store::memory::size_class::size_class;
+use larder_store::value::{Value, ValueType};
 
 pub mod compare;
 pub mod edit;
@@ -46,21 +46,21 @@ pub fn require_string(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> R
 
 /// Finds the key's string for a read: counts as a hit or miss, and as an access.
 #[inline(always)]
-pub(in crate::command) fn get_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
+pub(crate) fn get_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
     let found = cx.data.get(key);
     require_string(cx, key, found)
 }
 
 /// Finds the key's string for a write, which counts neither as a hit nor as a miss.
 #[inline]
-pub(in crate::command) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
+pub(crate) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
     let found = cx.data.find_for_update(key);
     require_string(cx, key, found)
 }
 
 /// Writes an entry's string, or null without an entry and for another type.
 #[inline(always)]
-pub(in crate::command) fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
+pub(crate) fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
     match found.and_then(|found| db.string_value(found)) {
         Some(value) => write_string(reply, value),
         None => reply.null(),

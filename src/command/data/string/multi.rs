@@ -1,19 +1,19 @@
 //! MGET, MSET, MSETNX and MSETEX: atomic commands on several keys, under the locks of all their shards.
 
-use crate::base::num::parse_i64;
-use crate::command::cache::guard;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, INSERT, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::rules::{AckRule, GatewayRule, SlotMerge};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::string::read_and_write;
-use crate::command::data::string::set::{SET_EXPIRATION, set_key};
-use crate::command::data::string::set_options::{SetCondition, SetOptions};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
+use crate::cache::guard;
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::rules::{AckRule, GatewayRule, SlotMerge};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::string::read_and_write;
+use crate::data::string::set::{SET_EXPIRATION, set_key};
+use crate::data::string::set_options::{SetCondition, SetOptions};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -110,7 +110,7 @@ fn msetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// The arguments of MSETEX.
-pub(in crate::command) struct MsetexRequest<'a> {
+pub(crate) struct MsetexRequest<'a> {
     pub pairs: Args<'a>,
     /// The words after the pairs.
     pub option_words: Args<'a>,

@@ -3,29 +3,29 @@
 //! All options are checked before the key is looked up. Value and expiration are replaced in one step, so that no
 //! reader sees one without the other.
 
-use crate::command::cache::fill::Fill;
-use crate::command::cache::guard::{self, GuardedRead};
-use crate::command::cache::{refresh, rule_effects};
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, OW, RW, UPDATE, VARIABLE_FLAGS};
-use crate::command::core::spec::rules::AckRule;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
-use crate::command::data::string::set_options::{
+use crate::cache::fill::Fill;
+use crate::cache::guard::{self, GuardedRead};
+use crate::cache::{refresh, rule_effects};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, OW, RW, UPDATE, VARIABLE_FLAGS};
+use crate::core::spec::rules::AckRule;
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
+use crate::data::string::set_options::{
     Expiration, SetCondition, SetOptions, has_condition_or_get, parse_expires_at_ms, parse_getex, set_keys,
 };
-use crate::command::data::string::{get_string, kept_value, record_write, store, write_value};
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::db::{ExpiryUpdate, Found};
-use crate::store::entry::Metadata;
-use crate::store::key::Key;
-use crate::store::put::NewValue;
+use crate::data::string::{get_string, kept_value, record_write, store, write_value};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::db::{ExpiryUpdate, Found};
+use larder_store::entry::Metadata;
+use larder_store::key::Key;
+use larder_store::put::NewValue;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

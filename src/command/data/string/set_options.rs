@@ -3,16 +3,16 @@
 //! The key's flags for ACL rules and the wait for replicas follow from the parsed options, so a value or a tag that
 //! reads like an option changes neither.
 
-use crate::base::num::parse_i64;
-use crate::command::core::options::Options;
-use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, OW, RW, UPDATE};
-use crate::command::data::expire::ExpiryUnit;
-use crate::command::data::string::compare::Comparison;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX, TAGS_MAX};
-use crate::store::db::{Db, ExpiryUpdate, Found};
-use crate::store::value::ValueType;
+use crate::core::options::Options;
+use crate::core::spec::key_spec::{ACCESS, KeyFlags, OW, RW, UPDATE};
+use crate::data::expire::ExpiryUnit;
+use crate::data::string::compare::Comparison;
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX, TAGS_MAX};
+use larder_store::db::{Db, ExpiryUpdate, Found};
+use larder_store::value::ValueType;
 
 const INVALID_STALE_TIME: Error = Error::Fixed("ERR invalid stale time in 'set' command");
 
@@ -272,9 +272,9 @@ mod tests {
         Comparison, Expiration, ExpiryUnit, SetCondition, SetOptions, has_condition_or_get,
         parse_expires_at_ms, parse_getex, set_keys,
     };
-    use crate::command::core::spec::key_spec::{ACCESS, OW, RW, UPDATE};
-    use crate::resp::args::OwnedArgs;
-    use crate::resp::error::Error;
+    use crate::core::spec::key_spec::{ACCESS, OW, RW, UPDATE};
+    use larder_resp::args::OwnedArgs;
+    use larder_resp::error::Error;
 
     fn words(line: &str) -> OwnedArgs {
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -2,20 +2,20 @@
 
 use smallvec::SmallVec;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::zset::parse_number;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::Thresholds;
-use crate::store::value::zset::{AddOptions, SortedSet, ZaddOutcome};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::zset::parse_number;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::Thresholds;
+use larder_store::value::zset::{AddOptions, SortedSet, ZaddOutcome};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

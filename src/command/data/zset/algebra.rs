@@ -8,27 +8,27 @@ use std::collections::HashSet;
 
 use hashbrown::HashTable;
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::data::Data;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::elements::check_repeats;
-use crate::command::data::growth;
-use crate::command::data::zset::{
+use crate::core::context::Cx;
+use crate::core::data::Data;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::elements::check_repeats;
+use crate::data::growth;
+use crate::data::zset::{
     parse_at_least, parse_number, store_members, to_small_bytes, write_header, write_member,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::ValueRef;
-use crate::store::value::hash_table::element_hash;
-use crate::store::value::listpack::Element;
-use crate::store::value::set::SetRef;
-use crate::store::value::small_bytes::SmallBytes;
-use crate::store::value::zset::{SortedSetRef, sort};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::ValueRef;
+use larder_store::value::hash_table::element_hash;
+use larder_store::value::listpack::Element;
+use larder_store::value::set::SetRef;
+use larder_store::value::small_bytes::SmallBytes;
+use larder_store::value::zset::{SortedSetRef, sort};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

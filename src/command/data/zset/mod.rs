@@ -14,19 +14,19 @@
 //! Scores are never NaN. A request with a NaN is an error. Sums and products that are NaN are errors or count as
 //! 0, as in Redis.
 
-use crate::base::long_double::{self, ParsedDecimal};
-use crate::base::num::{parse_f64, parse_i64};
-use crate::command::core::context::Cx;
-use crate::command::data::elements::write_element;
-use crate::hub::pubsub::keyspace_events::EventClass;
-use crate::resp::error::Error;
-use crate::resp::reply::{Proto, Reply};
-use crate::store::collections::KeyOutcome;
-use crate::store::key::Key;
-use crate::store::value::Typed;
-use crate::store::value::listpack::Element;
-use crate::store::value::small_bytes::SmallBytes;
-use crate::store::value::zset::{LexBound, LexRange, ScoreBound, ScoreRange, SortedSet, SortedSetIter};
+use crate::core::context::Cx;
+use crate::data::elements::write_element;
+use larder_base::long_double::{self, ParsedDecimal};
+use larder_base::num::{parse_f64, parse_i64};
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::error::Error;
+use larder_resp::reply::{Proto, Reply};
+use larder_store::collections::KeyOutcome;
+use larder_store::key::Key;
+use larder_store::value::Typed;
+use larder_store::value::listpack::Element;
+use larder_store::value::small_bytes::SmallBytes;
+use larder_store::value::zset::{LexBound, LexRange, ScoreBound, ScoreRange, SortedSet, SortedSetIter};
 
 pub mod add;
 pub mod algebra;
@@ -37,7 +37,7 @@ pub mod read;
 pub mod remove;
 
 /// Parses a score or another floating-point number: the formats of [`parse_f64`], and hexadecimal ones as in C.
-pub(in crate::command) fn parse_number(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse_number(text: &[u8]) -> Option<f64> {
     parse_f64(text).or_else(|| parse_hexadecimal(text).filter(|number| number.is_finite()))
 }
 
@@ -167,7 +167,7 @@ fn notify_removal(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str, key_outco
 /// Stores the result of a command, replacing any other value of the key, and replies with its size.
 ///
 /// An empty result deletes the key.
-pub(in crate::command) fn store_members(
+pub(crate) fn store_members(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     members: Vec<(SmallBytes, f64)>,
@@ -188,7 +188,7 @@ fn to_small_bytes(member: Element<'_>) -> SmallBytes {
 #[cfg(test)]
 mod tests {
     use super::{parse_number, parse_score_bound, resolve_rank_range};
-    use crate::store::value::zset::ScoreBound;
+    use larder_store::value::zset::ScoreBound;
 
     #[test]
     fn bounds_are_read_as_redis_reads_them() {

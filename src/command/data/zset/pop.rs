@@ -2,26 +2,26 @@
 
 use smallvec::SmallVec;
 
-use crate::command::core::context::Cx;
-use crate::command::core::options::Options;
-use crate::command::core::pending_wait::TimeoutReply;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{BLOCKING, FAST, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::command::core::spec::rules::TimeoutArg;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::zset::{notify_removal, parse_at_least, to_small_bytes};
-use crate::command::dispatch::wait::{self, WaitRequest};
-use crate::hub::clients::blocked::WaitKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::{Proto, Reply};
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::Thresholds;
-use crate::store::value::small_bytes::SmallBytes;
-use crate::store::value::zset::SortedSet;
+use crate::core::context::Cx;
+use crate::core::options::Options;
+use crate::core::pending_wait::TimeoutReply;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
+use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
+use crate::core::spec::rules::TimeoutArg;
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::zset::{notify_removal, parse_at_least, to_small_bytes};
+use crate::dispatch::wait::{self, WaitRequest};
+use larder_hub::clients::blocked::WaitKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::{Proto, Reply};
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::Thresholds;
+use larder_store::value::small_bytes::SmallBytes;
+use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

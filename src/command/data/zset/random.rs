@@ -2,23 +2,23 @@
 
 use std::collections::HashSet;
 
-use crate::base::num::DoubleText;
-use crate::base::rng::Rng;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::READONLY;
-use crate::command::core::spec::key_spec::{ACCESS, RO};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::elements::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::READONLY;
+use crate::core::spec::key_spec::{ACCESS, RO};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::elements::{
     RandomCount, ScanOptions, scan_position, write_element, write_repeated, write_scan,
 };
-use crate::command::data::zset::{write_header, write_member, write_members};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::ValueType;
-use crate::store::value::zset::SortedSet;
+use crate::data::zset::{write_header, write_member, write_members};
+use larder_base::num::DoubleText;
+use larder_base::rng::Rng;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::ValueType;
+use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -160,7 +160,7 @@ fn zscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::sample;
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
     use std::collections::HashSet;
 
     #[test]

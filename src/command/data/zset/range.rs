@@ -2,21 +2,21 @@
 
 use std::ops::Range;
 
-use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::zset::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
+use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::zset::{
     parse_lex_range, parse_rank_range, parse_score_range, resolve_rank_range, store_members, to_small_bytes,
     write_members,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::zset::{LexRange, ScoreRange, SortedSet, SortedSetRef};
+use larder_base::num::parse_i64;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::zset::{LexRange, ScoreRange, SortedSet, SortedSetRef};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -305,10 +305,10 @@ fn zrangestore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::{RangeBy, RangePreset, RangeRequest};
-    use crate::resp::args::OwnedArgs;
-    use crate::resp::error::Error;
-    use crate::store::value::Thresholds;
-    use crate::store::value::zset::SortedSet;
+    use larder_resp::args::OwnedArgs;
+    use larder_resp::error::Error;
+    use larder_store::value::Thresholds;
+    use larder_store::value::zset::SortedSet;
 
     fn span(line: &str, preset: RangePreset) -> Result<std::ops::Range<usize>, Error> {
         let members = (0..5).map(|number| (format!("m{number}").as_bytes().into(), f64::from(number)));

@@ -1,16 +1,16 @@
 //! ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCOUNT and ZLEXCOUNT: scores, ranks and counts.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, READONLY};
-use crate::command::core::spec::key_spec::{ACCESS, RO};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::KEY;
-use crate::command::data::zset::{parse_lex_range, parse_score_range};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::value::zset::{SortedSet, SortedSetRef};
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, READONLY};
+use crate::core::spec::key_spec::{ACCESS, RO};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::KEY;
+use crate::data::zset::{parse_lex_range, parse_score_range};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -2,21 +2,21 @@
 
 use std::ops::Range;
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{FAST, WRITE};
-use crate::command::core::spec::key_spec::{DELETE, RW};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::access::{CreateMissing, KEY};
-use crate::command::data::zset::{
+use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{FAST, WRITE};
+use crate::core::spec::key_spec::{DELETE, RW};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::data::access::{CreateMissing, KEY};
+use crate::data::zset::{
     notify_removal, parse_lex_range, parse_rank_range, parse_score_range, resolve_rank_range,
 };
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::store::collections::EditOutcome;
-use crate::store::value::Thresholds;
-use crate::store::value::zset::{SortedSet, SortedSetRef};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_store::collections::EditOutcome;
+use larder_store::value::Thresholds;
+use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

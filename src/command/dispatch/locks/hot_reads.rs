@@ -5,17 +5,17 @@
 //! remembers such keys in [`HotKeys`]. For their next read it takes the shared lock, and checks under it that this read
 //! will change nothing either. Otherwise it takes the exclusive lock after all, before the handler runs.
 
-use crate::command::cache::refresh::is_refresh_time;
-use crate::command::core::context::Cx;
-use crate::command::core::hot_keys::HotKeys;
-use crate::command::core::locked_shards::ShardLock;
-use crate::command::dispatch::wait;
-use crate::config::choices::WriteAcks;
-use crate::store::db::Found;
-use crate::store::index::prefetch::PrefetchTarget;
-use crate::store::key::Key;
-use crate::store::shard::Shard;
-use crate::store::shard_set::ShardSet;
+use crate::cache::refresh::is_refresh_time;
+use crate::core::context::Cx;
+use crate::core::hot_keys::HotKeys;
+use crate::core::locked_shards::ShardLock;
+use crate::dispatch::wait;
+use larder_config::choices::WriteAcks;
+use larder_store::db::Found;
+use larder_store::index::prefetch::PrefetchTarget;
+use larder_store::key::Key;
+use larder_store::shard::Shard;
+use larder_store::shard_set::ShardSet;
 
 /// Locks the shard of a command's only key, which is probably hot.
 #[inline(never)]

@@ -8,26 +8,26 @@
 
 pub mod hot_reads;
 
-use crate::command::core::context::Cx;
-use crate::command::core::data::Data;
-use crate::command::core::keys;
-use crate::command::core::registry::Command;
-use crate::command::core::session::RunMode;
-use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
-use crate::command::core::spec::rules::{GatewayRule, MultiRule};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::dispatch::prefetch::{Access, Lookahead};
-use crate::command::dispatch::route::{self, AdmitError};
-use crate::command::dispatch::{acks, invalidation};
-use crate::hub::pubsub::keyspace_events::Delivery;
-use crate::hub::scripting::turn::Turn;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::store::index::prefetch::{
+use crate::core::context::Cx;
+use crate::core::data::Data;
+use crate::core::keys;
+use crate::core::registry::Command;
+use crate::core::session::RunMode;
+use crate::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
+use crate::core::spec::rules::{GatewayRule, MultiRule};
+use crate::core::spec::{CommandGroup, Spec};
+use crate::dispatch::prefetch::{Access, Lookahead};
+use crate::dispatch::route::{self, AdmitError};
+use crate::dispatch::{acks, invalidation};
+use larder_hub::pubsub::keyspace_events::Delivery;
+use larder_hub::scripting::turn::Turn;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::index::prefetch::{
     BatchParts, PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget, prefetch_entries,
 };
-use crate::store::keyspace::Keyspace;
-use crate::store::shard_set::ShardSet;
+use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::ShardSet;
 
 /// Locks the shards of the command's keys, or all shards for a command without keys that writes.
 ///
@@ -320,7 +320,7 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     Error::BusyScript
 }
 
-/// Takes the [turn](crate::hub::scripting::turn) of scripts. The command's shards may be unlocked in between.
+/// Takes the [turn](larder_hub::scripting::turn) of scripts. The command's shards may be unlocked in between.
 ///
 /// # Errors
 /// As [`without_locks`], also if a long script has the turn.

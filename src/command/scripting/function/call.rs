@@ -1,19 +1,19 @@
 //! FCALL and FCALL_RO: run a library's function, by the rules of scripts.
 
-use crate::command::core::context::Cx;
-use crate::command::core::spec::Spec;
-use crate::command::core::spec::flags::{MAY_REPLICATE, READONLY};
-use crate::command::core::spec::rules::ScriptSource;
-use crate::command::scripting::eval::{
+use crate::core::context::Cx;
+use crate::core::spec::Spec;
+use crate::core::spec::flags::{MAY_REPLICATE, READONLY};
+use crate::core::spec::rules::ScriptSource;
+use crate::scripting::eval::{
     READ_KEYS_NOTED, WRITE_KEYS_NOTED, monitor_refused, parse_keys_and_argv, permissions, row, run_on_engine,
 };
-use crate::command::scripting::function::interpreter_cache::{FunctionCache, LoadedFunction, NOT_FOUND};
-use crate::command::scripting::function::manage::with_cache;
-use crate::command::scripting::run_control::ScriptRun;
-use crate::hub::scripting::running::ScriptKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::script::engine::RunInput;
+use crate::scripting::function::interpreter_cache::{FunctionCache, LoadedFunction, NOT_FOUND};
+use crate::scripting::function::manage::with_cache;
+use crate::scripting::run_control::ScriptRun;
+use larder_hub::scripting::running::ScriptKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_script::engine::RunInput;
 
 pub const COMMANDS: &[Spec] = &[
     row(

@@ -5,14 +5,14 @@
 
 use std::collections::HashSet;
 
-use crate::command::core::context::Cx;
-use crate::command::scripting::function::manage::{conflict_error, with_cache};
-use crate::command::scripting::function::shared;
-use crate::hub::scripting::functions::{Library, LibraryError, RestorePolicy};
-use crate::rdb::expansion;
-use crate::rdb::function_dump::{self, InvalidFunctionDump};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
+use crate::core::context::Cx;
+use crate::scripting::function::manage::{conflict_error, with_cache};
+use crate::scripting::function::shared;
+use larder_hub::scripting::functions::{Library, LibraryError, RestorePolicy};
+use larder_rdb::expansion;
+use larder_rdb::function_dump::{self, InvalidFunctionDump};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
 
 /// FUNCTION DUMP. Never fails.
 pub fn dump(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

@@ -10,19 +10,19 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 
-use crate::base::clock::Clock;
-use crate::base::limits::LIBRARY_LOAD_MAX_MS;
-use crate::command::core::context::Cx;
-use crate::command::scripting::host::log_line;
-use crate::command::scripting::interpreter_cache::{ReportedMemory, failure_to_error};
-use crate::hub::Hub;
-use crate::hub::scripting::functions::{Function, Library};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::{Proto, Reply};
-use crate::script::functions::header;
-use crate::script::functions::library::{FunctionInterpreter, RegisteredFunction};
-use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
+use crate::core::context::Cx;
+use crate::scripting::host::log_line;
+use crate::scripting::interpreter_cache::{ReportedMemory, failure_to_error};
+use larder_base::clock::Clock;
+use larder_base::limits::LIBRARY_LOAD_MAX_MS;
+use larder_hub::Hub;
+use larder_hub::scripting::functions::{Function, Library};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::{Proto, Reply};
+use larder_script::functions::header;
+use larder_script::functions::library::{FunctionInterpreter, RegisteredFunction};
+use larder_script::host::{Host, ScriptAbort, ScriptLogLevel};
 
 /// A function that is loaded and ready to run.
 pub struct LoadedFunction {

@@ -1,12 +1,12 @@
 //! FUNCTION LIST and FUNCTION STATS.
 
-use crate::base::glob;
-use crate::command::core::context::Cx;
-use crate::command::data::elements::checked_pattern;
-use crate::hub::scripting::functions::{Function, Library};
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Reply;
+use crate::core::context::Cx;
+use crate::data::elements::checked_pattern;
+use larder_base::glob;
+use larder_hub::scripting::functions::{Function, Library};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Reply;
 
 /// The engine's name in replies.
 const ENGINE: &[u8] = b"LUA";

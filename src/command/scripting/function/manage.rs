@@ -1,21 +1,21 @@
 //! The FUNCTION subcommands: their specs, and LOAD, DELETE, FLUSH and KILL.
 
-use crate::command::admin::introspect::help_row;
-use crate::command::core::context::{Cx, WorkerState};
-use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, Flags, NOSCRIPT, WRITE};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
-use crate::command::scripting::function::interpreter_cache::FunctionCache;
-use crate::command::scripting::function::{dump, list, shared};
-use crate::command::scripting::run_control;
-use crate::hub::Hub;
-use crate::hub::scripting::functions::{LibraryError, RestorePolicy};
-use crate::hub::scripting::running::ScriptKind;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::shape::Shape;
-use crate::script::functions::header;
+use crate::admin::introspect::help_row;
+use crate::core::context::{Cx, WorkerState};
+use crate::core::spec::arg::Arg;
+use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, Flags, NOSCRIPT, WRITE};
+use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
+use crate::scripting::function::interpreter_cache::FunctionCache;
+use crate::scripting::function::{dump, list, shared};
+use crate::scripting::run_control;
+use larder_hub::Hub;
+use larder_hub::scripting::functions::{LibraryError, RestorePolicy};
+use larder_hub::scripting::running::ScriptKind;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::shape::Shape;
+use larder_script::functions::header;
 
 /// FUNCTION and its subcommands.
 pub const COMMANDS: &[Spec] = &[Spec::container("function", SUBCOMMANDS)

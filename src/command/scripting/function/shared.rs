@@ -1,4 +1,4 @@
-//! The libraries of a cluster, which are [agreed settings](crate::command::agreed). An entry has the source code and the
+//! The libraries of a cluster, which are [agreed settings](crate::agreed). An entry has the source code and the
 //! functions, so that a node installs it without running Lua.
 //!
 //! Cluster clients send FUNCTION LOAD, DELETE and RESTORE to every primary, because Redis's nodes do not share libraries.
@@ -11,15 +11,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tracing::error;
 
-use crate::cluster::slot_table::settings::AgreedSettings;
-use crate::command::agreed::{self, Entries, LIBRARIES};
-use crate::command::core::context::Cx;
-use crate::command::scripting::function::dump::describe_all;
-use crate::command::scripting::function::manage::{LIBRARY_NOT_FOUND, conflict_error};
-use crate::hub::Hub;
-use crate::hub::scripting::functions::{Function, Library, LibraryError, RestorePolicy};
-use crate::resp::error::Error;
-use crate::script::functions::header;
+use crate::agreed::{self, Entries, LIBRARIES};
+use crate::core::context::Cx;
+use crate::scripting::function::dump::describe_all;
+use crate::scripting::function::manage::{LIBRARY_NOT_FOUND, conflict_error};
+use larder_cluster::slot_table::settings::AgreedSettings;
+use larder_hub::Hub;
+use larder_hub::scripting::functions::{Function, Library, LibraryError, RestorePolicy};
+use larder_resp::error::Error;
+use larder_script::functions::header;
 
 /// A library in the slot table.
 #[derive(Serialize, Deserialize)]

@@ -21,23 +21,23 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit, Semaphore, 
 use tokio::time::{sleep, timeout};
 
 use self::units::{Applier, Unit, UnitError};
-use crate::base::lock::Mutex;
-use crate::base::slot::Slot;
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::peer::replication::blocks::{self, BlockPart, PartialUnit};
-use crate::peer::replication::checksum;
-use crate::peer::replication::copy_target::IncomingCopy;
-use crate::peer::replication::error::RequestRefused;
-use crate::peer::replication::stream::MESSAGE_BYTES;
-use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{self, CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
-use crate::peer::slots::followed::CopiesOf;
-use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::transport::frame::PeerHello;
-use crate::peer::transport::peer_error::PeerError;
-use crate::store::transfer::import::{ImportError, LostKey};
+use crate::replication::blocks::{self, BlockPart, PartialUnit};
+use crate::replication::checksum;
+use crate::replication::copy_target::IncomingCopy;
+use crate::replication::error::RequestRefused;
+use crate::replication::stream::MESSAGE_BYTES;
+use crate::rpc::client::RpcClient;
+use crate::rpc::message::{self, CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
+use crate::slots::followed::CopiesOf;
+use crate::slots::ownership::SlotOwnership;
+use crate::transport::frame::PeerHello;
+use crate::transport::peer_error::PeerError;
+use larder_base::lock::Mutex;
+use larder_base::slot::Slot;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_store::transfer::import::{ImportError, LostKey};
 
 /// Bytes that a primary may send before they are applied. One message may exceed them.
 const CREDIT_BYTES: usize = 4 * 1024 * 1024;

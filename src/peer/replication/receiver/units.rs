@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
-use crate::cluster::id::NodeId;
-use crate::cluster::slot_set::SlotSet;
-use crate::hub::Hub;
-use crate::peer::replication::blocks;
-use crate::peer::slots::claim::Claim;
-use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::task_yield::{run_blocking, wait_for_shards, yield_to_others};
-use crate::peer::transport::threads::{NodeThreads, task_result};
-use crate::store::transfer::import::{ImportError, LostKey, RECORDS_PER_STEP, SlotImport};
+use crate::replication::blocks;
+use crate::slots::claim::Claim;
+use crate::slots::ownership::SlotOwnership;
+use crate::task_yield::{run_blocking, wait_for_shards, yield_to_others};
+use crate::transport::threads::{NodeThreads, task_result};
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_store::transfer::import::{ImportError, LostKey, RECORDS_PER_STEP, SlotImport};
 
 /// Bytes of changes that are worth a further thread: some 50 µs of work.
 const BYTES_PER_GROUP_MIN: usize = 4 * 1024;

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 
-use crate::base::file;
-use crate::base::limits::DATABASES_MAX;
-use crate::command::import_client::ImportClient;
-use crate::hub::Hub;
-use crate::persistence::load;
-use crate::persistence::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
-use crate::persistence::redis::follow::stream::{CommandStream, StreamUnit};
-use crate::rdb::reader::BatchReader;
-use crate::resp::args::OwnedArgs;
-use crate::store::index::scan::ScanCursor;
-use crate::store::value::digest::{of_bytes, of_whole_value};
+use crate::load;
+use crate::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
+use crate::redis::follow::stream::{CommandStream, StreamUnit};
+use larder_base::file;
+use larder_base::limits::DATABASES_MAX;
+use larder_command::import_client::ImportClient;
+use larder_hub::Hub;
+use larder_rdb::reader::BatchReader;
+use larder_resp::args::OwnedArgs;
+use larder_store::index::scan::ScanCursor;
+use larder_store::value::digest::{of_bytes, of_whole_value};
 
 /// Bytes of one read.
 const READ_BYTES: usize = 256 * 1024;

@@ -17,16 +17,16 @@ use std::{env, fs};
 use anyhow::{anyhow, bail, ensure};
 use tracing::info;
 
-use crate::base::clock::Clock;
-use crate::base::file;
-use crate::config::Config;
-use crate::config::choices::EvictionPolicy;
-use crate::config::environment::UPGRADE_VARIABLE;
-use crate::config::redis::disk::AppendOnly;
-use crate::hub::Hub;
-use crate::persistence::redis::follow::source::ITEM_MAX_BYTES;
-use crate::rdb::item::Item;
-use crate::rdb::reader::BatchReader;
+use crate::redis::follow::source::ITEM_MAX_BYTES;
+use larder_base::clock::Clock;
+use larder_base::file;
+use larder_config::Config;
+use larder_config::choices::EvictionPolicy;
+use larder_config::environment::UPGRADE_VARIABLE;
+use larder_config::redis::disk::AppendOnly;
+use larder_hub::Hub;
+use larder_rdb::item::Item;
+use larder_rdb::reader::BatchReader;
 
 /// Most files of an append-only directory whose times are compared. Redis has three to five.
 const FILES_MAX: usize = 1024;
@@ -135,7 +135,7 @@ impl Files {
         if !self.log.is_dir() {
             return Ok(vec![self.log.clone()]);
         }
-        let manifest = crate::config::file::contents(&self.log.join(format!("{}.manifest", names.file)))?;
+        let manifest = larder_config::file::contents(&self.log.join(format!("{}.manifest", names.file)))?;
         let mut parts = Vec::new();
         // The base comes first, then the increments. Files of the type `h` are history.
         for kind in ["b", "i"] {

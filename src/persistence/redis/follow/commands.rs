@@ -3,12 +3,12 @@
 //! The target runs them with the operator's permissions, and the source is untrusted. So it gets only commands that
 //! change keys or functions, and published messages.
 
-use crate::base::num::parse_i64;
-use crate::command::core::keys;
-use crate::command::core::spec::flags::{BLOCKING, WRITE};
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::families;
-use crate::resp::args::{Args, OwnedArgs};
+use larder_base::num::parse_i64;
+use larder_command::core::keys;
+use larder_command::core::spec::flags::{BLOCKING, WRITE};
+use larder_command::core::spec::{CommandGroup, Spec};
+use larder_command::families;
+use larder_resp::args::{Args, OwnedArgs};
 
 /// Commands by which a Redis Cluster removes the keys of whole slots. They name no key.
 const SLOT_COMMANDS: [&str; 3] = ["trimslots", "sflush", "cluster"];

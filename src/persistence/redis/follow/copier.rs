@@ -11,17 +11,17 @@ use ahash::RandomState;
 use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::{Slot, slot_in};
-use crate::persistence::redis::follow::commands::{
+use crate::redis::follow::commands::{
     Effect, destination_db, effect_of, has_hidden_keys, is_among, name_of, split_by_key,
 };
-use crate::persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader};
-use crate::persistence::redis::follow::target::{ImportTarget, Request};
-use crate::rdb::item::{Item, KeyRecord};
-use crate::rdb::reader::Batch;
-use crate::rdb::skipped::SkippedKeys;
-use crate::rdb::value_dump;
-use crate::resp::args::{Args, OwnedArgs};
+use crate::redis::follow::keys::{DbKey, FetchedValue, KeyReader};
+use crate::redis::follow::target::{ImportTarget, Request};
+use larder_base::slot::{Slot, slot_in};
+use larder_rdb::item::{Item, KeyRecord};
+use larder_rdb::reader::Batch;
+use larder_rdb::skipped::SkippedKeys;
+use larder_rdb::value_dump;
+use larder_resp::args::{Args, OwnedArgs};
 
 /// Requests of one pipeline.
 const PIPELINE_MAX: usize = 1024;

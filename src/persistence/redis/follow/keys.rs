@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::clock::Clock;
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
-use crate::rdb::value_dump::FOOTER_BYTES;
-use crate::resp::args::{Args, OwnedArgs};
+use larder_base::clock::Clock;
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
+use larder_rdb::value_dump::FOOTER_BYTES;
+use larder_resp::args::{Args, OwnedArgs};
 
 /// Attempts of a pipeline. The pause before each one is longer by this step.
 const ATTEMPTS: u32 = 5;

@@ -7,17 +7,17 @@ use std::time::Duration;
 use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::Slot;
-use crate::client::connection::decode_reply;
-use crate::client::endpoint::{Endpoint, ServerTarget};
-use crate::command::import_client::ImportClient;
-use crate::config::tls::TlsFiles;
-use crate::hub::Hub;
-use crate::hub::persistence::{ImportPhase, PrimaryLink, Restriction};
-use crate::persistence::redis::follow::copier::Copier;
-use crate::persistence::redis::follow::stages::{FollowOptions, follow};
-use crate::persistence::redis::follow::target::{ImportTarget, Request};
-use crate::resp::args::OwnedArgs;
+use crate::redis::follow::copier::Copier;
+use crate::redis::follow::stages::{FollowOptions, follow};
+use crate::redis::follow::target::{ImportTarget, Request};
+use larder_base::slot::Slot;
+use larder_client::connection::decode_reply;
+use larder_client::endpoint::{Endpoint, ServerTarget};
+use larder_command::import_client::ImportClient;
+use larder_config::tls::TlsFiles;
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::{ImportPhase, PrimaryLink, Restriction};
+use larder_resp::args::OwnedArgs;
 
 /// Limit for each step with the primary. A shutdown waits for the current one.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);

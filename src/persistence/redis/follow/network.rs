@@ -12,12 +12,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::{ALL_SLOTS_COUNT, Slot};
-use crate::client::connection::{ServerConnection, text_of};
-use crate::client::endpoint::ServerTarget;
-use crate::client::topology::Topology;
-use crate::persistence::redis::follow::target::{ImportTarget, Request};
-use crate::resp::args::OwnedArgs;
+use crate::redis::follow::target::{ImportTarget, Request};
+use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
+use larder_client::connection::{ServerConnection, text_of};
+use larder_client::endpoint::ServerTarget;
+use larder_client::topology::Topology;
+use larder_resp::args::OwnedArgs;
 
 /// Attempts of a request, and the pause between two. Together they outlast a failover.
 const ATTEMPTS: usize = 300;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
-use crate::rdb::reader::{Batch, BatchReader};
+use larder_client::connection::ServerConnection;
+use larder_client::endpoint::ServerTarget;
+use larder_rdb::reader::{Batch, BatchReader};
 
 /// Longest value or command. RESTORE accepts no more by default.
 pub const ITEM_MAX_BYTES: usize = 512 << 20;

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 
-use crate::base::clock::Clock;
-use crate::client::endpoint::ServerTarget;
-use crate::hub::persistence::{ImportPhase, ImportProgress};
-use crate::persistence::redis::follow::copier::{Copier, TargetTooSmall};
-use crate::persistence::redis::follow::keys::KeyReader;
-use crate::persistence::redis::follow::source::{ReplicationLink, StreamPosition};
-use crate::persistence::redis::follow::stream::{CommandStream, StreamUnit};
-use crate::persistence::redis::follow::target::ImportTarget;
-use crate::rdb::item::Item;
+use crate::redis::follow::copier::{Copier, TargetTooSmall};
+use crate::redis::follow::keys::KeyReader;
+use crate::redis::follow::source::{ReplicationLink, StreamPosition};
+use crate::redis::follow::stream::{CommandStream, StreamUnit};
+use crate::redis::follow::target::ImportTarget;
+use larder_base::clock::Clock;
+use larder_client::endpoint::ServerTarget;
+use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
+use larder_rdb::item::Item;
 
 const READ_BYTES: usize = 128 * 1024;
 /// Time between two acknowledgements. Redis starts the stream only after one.

@@ -1,10 +1,10 @@
 //! Splits the replication stream of a source into commands and transactions, and counts their offsets.
 
-use crate::base::num::parse_i64;
-use crate::persistence::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
-use crate::resp::args::OwnedArgs;
-use crate::resp::request::{RequestLimits, Scan, Scanner};
+use crate::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
 use anyhow::{Context, bail};
+use larder_base::num::parse_i64;
+use larder_resp::args::OwnedArgs;
+use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Longest command or transaction: the largest value, and the words around it.
 const UNIT_MAX_BYTES: usize = 2 * ITEM_MAX_BYTES;

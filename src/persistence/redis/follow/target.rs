@@ -2,8 +2,8 @@
 
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::{Slot, slot_in};
-use crate::resp::args::OwnedArgs;
+use larder_base::slot::{Slot, slot_in};
+use larder_resp::args::OwnedArgs;
 
 /// Commands that run one after the other on one node.
 #[derive(Debug)]

@@ -3,19 +3,19 @@
 use bytes::Bytes;
 
 use super::{Pipeline, WatchUpstream, encode, request_kind};
-use crate::base::slot::Slot;
-use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand, record_reads};
-use crate::command::core::session::ReplyMode;
-use crate::command::transaction;
-use crate::resp::args::Args;
-use crate::resp::reply::Reply;
-use crate::server::gateway::account::Charge;
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::link::Caller;
-use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
-use crate::server::gateway::script_sync::sync_needed;
-use crate::server::gateway::upstream::{Purpose, UpstreamKey};
+use crate::gateway::account::Charge;
+use crate::gateway::context::GatewayContext;
+use crate::gateway::link::Caller;
+use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
+use crate::gateway::script_sync::sync_needed;
+use crate::gateway::upstream::{Purpose, UpstreamKey};
+use larder_base::slot::Slot;
+use larder_command::cluster::gateway::{PartTarget, RemoteBlockingCommand, record_reads};
+use larder_command::core::session::ReplyMode;
+use larder_command::transaction;
+use larder_resp::args::Args;
+use larder_resp::reply::Reply;
 
 impl Pipeline {
     /// Continues a blocking command, a read under GUARD or an offloaded script on another node, after its slot has

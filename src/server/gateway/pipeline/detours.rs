@@ -2,7 +2,7 @@
 //!
 //! The primary comes first, because its shared upstream is also silent behind a write that waits for a replica. Its
 //! answer wins at any time. The answer of a replica counts only with the statements of the
-//! [witnesses](crate::cluster::slot_table::witnesses). A failed or silent link proves nothing, and only starts the
+//! [witnesses](larder_cluster::slot_table::witnesses). A failed or silent link proves nothing, and only starts the
 //! detour. `src/cluster/README.md` has the rules R19 and R20.
 //!
 //! A detour is a retry, so it starts when all earlier requests of its slot are done, and later ones wait for its end.
@@ -18,26 +18,26 @@ use tokio::time::{sleep, timeout};
 
 use super::Pipeline;
 use super::fills::with_request;
-use crate::base::limits::GATEWAY_RETRY_MS;
-use crate::base::slot::Slot;
-use crate::cluster::id::NodeProcess;
-use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{Member, SlotTable};
-use crate::command::core::link::Refusal;
-use crate::command::core::spec::flags::FAST;
-use crate::command::dispatch::route::may_read_copy;
-use crate::config::choices::WriteAcks;
-use crate::hub::clients::flag;
-use crate::hub::cluster::counters::increment;
-use crate::hub::cluster::witnesses::{Audience, Statements};
-use crate::resp::reply::Proto;
-use crate::server::gateway::account::PartReply;
-use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::{PartState, RequestKind, RequestPart};
-use crate::server::gateway::pool::UpstreamPool;
-use crate::server::gateway::upstream::{Upstream, UpstreamKey};
+use crate::gateway::account::PartReply;
+use crate::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::gateway::context::GatewayContext;
+use crate::gateway::pending::{PartState, RequestKind, RequestPart};
+use crate::gateway::pool::UpstreamPool;
+use crate::gateway::upstream::{Upstream, UpstreamKey};
+use larder_base::limits::GATEWAY_RETRY_MS;
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::{Member, SlotTable};
+use larder_command::core::link::Refusal;
+use larder_command::core::spec::flags::FAST;
+use larder_command::dispatch::route::may_read_copy;
+use larder_config::choices::WriteAcks;
+use larder_hub::clients::flag;
+use larder_hub::cluster::counters::increment;
+use larder_hub::cluster::witnesses::{Audience, Statements};
+use larder_resp::reply::Proto;
 
 /// Time between two checks of a detour that waits.
 const CHECK: Duration = Duration::from_millis(GATEWAY_RETRY_MS);

@@ -14,22 +14,22 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::Pipeline;
-use crate::base::limits::REQUEST_MAX_BYTES;
-use crate::command::acl;
-use crate::command::acl::check::AclRequest;
-use crate::command::cluster::gateway::RemoteBlockingCommand;
-use crate::command::core::link::PROVISIONAL;
-use crate::command::core::registry::{self, Command};
-use crate::hub::clients::blocked::UnblockReason;
-use crate::hub::key_shapes::WAIT_MAX_MS;
-use crate::resp::args::Args;
-use crate::resp::error::Error;
-use crate::resp::reply::Proto;
-use crate::resp::request::{RequestLimits, Scan, Scanner};
-use crate::server::gateway::account::PartReply;
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::{PartState, RequestKind, RequestPart};
-use crate::server::gateway::remote_blocking::{RemoteBlock, RemoteWaiter};
+use crate::gateway::account::PartReply;
+use crate::gateway::context::GatewayContext;
+use crate::gateway::pending::{PartState, RequestKind, RequestPart};
+use crate::gateway::remote_blocking::{RemoteBlock, RemoteWaiter};
+use larder_base::limits::REQUEST_MAX_BYTES;
+use larder_command::acl;
+use larder_command::acl::check::AclRequest;
+use larder_command::cluster::gateway::RemoteBlockingCommand;
+use larder_command::core::link::PROVISIONAL;
+use larder_command::core::registry::{self, Command};
+use larder_hub::cache::key_shapes::WAIT_MAX_MS;
+use larder_hub::clients::blocked::UnblockReason;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_resp::reply::Proto;
+use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
 const PAUSE_MIN_MS: u64 = 2;

@@ -50,35 +50,35 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::{Sleep, sleep};
 
-use crate::base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS};
-use crate::base::slot::Slot;
-use crate::cluster::routing::{RoutingView, VersionedView};
-use crate::command::cluster::gateway::{
+use crate::gateway::account::Account;
+use crate::gateway::call::ReplyNotifier;
+use crate::gateway::context::GatewayContext;
+use crate::gateway::link::Caller;
+use crate::gateway::local::run_locally;
+use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::gateway::pipeline::fills::FillPoll;
+use crate::gateway::pool::{UpstreamPool, Watcher};
+use crate::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
+use crate::gateway::script_sync::sync_needed;
+use crate::gateway::transfer;
+use crate::gateway::upstream::{Upstream, UpstreamKey};
+use larder_base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS};
+use larder_base::slot::Slot;
+use larder_cluster::routing::{RoutingView, VersionedView};
+use larder_command::cluster::gateway::{
     GatewayPlan, MergeRule, PartTarget, PlannedPart, RemoteBlockingCommand, plan, record_reads,
     remember_scripts,
 };
-use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::LinkClient;
-use crate::command::core::session::{ReplyMode, Session};
-use crate::command::dispatch::run::feed_monitors_forwarded;
-use crate::hub::Hub;
-use crate::hub::clients::Client;
-use crate::hub::rules::RuleReader;
-use crate::resp::args::Args;
-use crate::resp::output::OutputMark;
-use crate::resp::reply::{Proto, Reply};
-use crate::server::gateway::account::Account;
-use crate::server::gateway::call::ReplyNotifier;
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::link::Caller;
-use crate::server::gateway::local::run_locally;
-use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::server::gateway::pipeline::fills::FillPoll;
-use crate::server::gateway::pool::{UpstreamPool, Watcher};
-use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
-use crate::server::gateway::script_sync::sync_needed;
-use crate::server::gateway::transfer;
-use crate::server::gateway::upstream::{Upstream, UpstreamKey};
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::LinkClient;
+use larder_command::core::session::{ReplyMode, Session};
+use larder_command::dispatch::run::feed_monitors_forwarded;
+use larder_hub::Hub;
+use larder_hub::cache::rules::RuleReader;
+use larder_hub::clients::Client;
+use larder_resp::args::Args;
+use larder_resp::output::OutputMark;
+use larder_resp::reply::{Proto, Reply};
 
 /// Dedicated upstream that watches the session's keys.
 struct WatchUpstream {

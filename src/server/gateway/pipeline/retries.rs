@@ -4,17 +4,17 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::Pipeline;
-use crate::base::rng::Rng;
-use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_set::SlotSet;
-use crate::command::core::link::Refusal;
-use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
-use crate::resp::reply::{Proto, Reply};
-use crate::server::gateway::call::CallOutcome;
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::server::gateway::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered, skip_absent_nodes};
+use crate::gateway::call::CallOutcome;
+use crate::gateway::context::GatewayContext;
+use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::gateway::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered, skip_absent_nodes};
+use larder_base::rng::Rng;
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_command::core::link::Refusal;
+use larder_hub::Hub;
+use larder_hub::cluster::counters::increment;
+use larder_resp::reply::{Proto, Reply};
 
 /// A blocking command that fails this long after it was sent has been blocked at its node.
 const BLOCKED_MIN_MS: u64 = 500;

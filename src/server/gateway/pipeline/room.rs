@@ -1,13 +1,13 @@
 //! Backpressure: a request waits while its client or its upstreams have too much in flight.
 
 use super::{Pipeline, request_kind};
-use crate::base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES};
-use crate::cluster::routing::RoutingView;
-use crate::command::cluster::gateway::{GatewayPlan, PartTarget};
-use crate::resp::reply::Proto;
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::RequestKind;
-use crate::server::gateway::upstream::UpstreamKey;
+use crate::gateway::context::GatewayContext;
+use crate::gateway::pending::RequestKind;
+use crate::gateway::upstream::UpstreamKey;
+use larder_base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES};
+use larder_cluster::routing::RoutingView;
+use larder_command::cluster::gateway::{GatewayPlan, PartTarget};
+use larder_resp::reply::Proto;
 
 impl Pipeline {
     /// Whether the limits for pending requests and their replies are reached.

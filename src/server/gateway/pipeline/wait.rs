@@ -4,10 +4,10 @@
 //! owner since.
 
 use super::Pipeline;
-use crate::base::slot::SLOT_COUNT;
-use crate::command::core::session::{ForwardedWrites, Session};
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::PendingRequest;
+use crate::gateway::context::GatewayContext;
+use crate::gateway::pending::PendingRequest;
+use larder_base::slot::SLOT_COUNT;
+use larder_command::core::session::{ForwardedWrites, Session};
 
 impl Pipeline {
     /// Records the slots of a write, so that WAIT can detect their failover.

@@ -1,12 +1,12 @@
 //! Transactions over several slots: sends their parts wave by wave. No other request of the client is pending then.
 
 use super::{Pipeline, request_kind};
-use crate::command::cluster::gateway::{SplitTransaction, has_part_run};
-use crate::command::transaction;
-use crate::hub::cluster::counters::increment;
-use crate::resp::reply::{Proto, Reply};
-use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::{PendingRequest, RequestPart};
+use crate::gateway::context::GatewayContext;
+use crate::gateway::pending::{PendingRequest, RequestPart};
+use larder_command::cluster::gateway::{SplitTransaction, has_part_run};
+use larder_command::transaction;
+use larder_hub::cluster::counters::increment;
+use larder_resp::reply::{Proto, Reply};
 
 impl Pipeline {
     /// Ends the session's transaction, and sends its first wave.

@@ -3,23 +3,23 @@
 use std::cell::Cell;
 
 use super::{MIGRATING, START_MS, entries, flush, keyspace, migrating_slots, remove, send_all, set};
-use crate::base::rng::Rng;
-use crate::store::collections::EditOutcome;
-use crate::store::db::ExpiryUpdate;
-use crate::store::entry::Queue;
-use crate::store::eviction::policy::Policy;
-use crate::store::keyspace::Keyspace;
-use crate::store::transfer::export::SlotExport;
-use crate::store::transfer::import::{ImportError, SlotImport};
-use crate::store::transfer::log::UNIT_BYTES_MAX;
-use crate::store::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
-use crate::store::transfer::send_buffer::SendBuffer;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-use crate::store::value::list::{List, ListEnd};
-use crate::store::value::set::Set;
-use crate::store::value::stream::{ConsumerGroup, Nack, NewId, Stream, StreamEntries, StreamId};
-use crate::store::value::zset::{AddOptions, SortedSet, ZaddOutcome};
-use crate::store::value::{Thresholds, Typed, Value, ValueRef};
+use crate::collections::EditOutcome;
+use crate::db::ExpiryUpdate;
+use crate::entry::Queue;
+use crate::eviction::policy::Policy;
+use crate::keyspace::Keyspace;
+use crate::transfer::export::SlotExport;
+use crate::transfer::import::{ImportError, SlotImport};
+use crate::transfer::log::UNIT_BYTES_MAX;
+use crate::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
+use crate::transfer::send_buffer::SendBuffer;
+use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::list::{List, ListEnd};
+use crate::value::set::Set;
+use crate::value::stream::{ConsumerGroup, Nack, NewId, Stream, StreamEntries, StreamId};
+use crate::value::zset::{AddOptions, SortedSet, ZaddOutcome};
+use crate::value::{Thresholds, Typed, Value, ValueRef};
+use larder_base::rng::Rng;
 
 /// Members of a large collection.
 const MEMBERS: u64 = 30_000;
@@ -86,7 +86,7 @@ fn stream() -> Stream {
 }
 
 /// A keyspace with these collections and some small entries.
-pub(in crate::store) fn source() -> Keyspace {
+pub(crate) fn source() -> Keyspace {
     let source = keyspace(1, Policy::AllkeysLru, 1);
     for (key, value) in large() {
         let key = source.shard_map().key(&key);
@@ -328,7 +328,7 @@ fn parts_out_of_sequence_are_rejected() {
 }
 
 /// Writes a list at both ends and in the middle, and a stream as producers and consumers do.
-pub(in crate::store) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
+pub(crate) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
     let thresholds = Thresholds::default();
     for _ in 0..count {
         let text = format!("late:{}", rng.below(MEMBERS)).into_bytes();
@@ -364,7 +364,7 @@ pub(in crate::store) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u6
 }
 
 /// Changes random elements of the set, the hash and the sorted set.
-pub(in crate::store) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
+pub(crate) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
     let thresholds = Thresholds::default();
     for _ in 0..count {
         let number = rng.below(MEMBERS * 2);

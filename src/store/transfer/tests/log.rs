@@ -6,31 +6,31 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::rng::Rng;
-use crate::base::slot::Slot;
-use crate::store::collections::{EditOutcome, KeyOutcome};
-use crate::store::db::ExpiryUpdate;
-use crate::store::entry::INLINE_KEY_MAX;
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::EvictionSlice;
-use crate::store::keyspace::Keyspace;
-use crate::store::local_slot::LocalSlot;
-use crate::store::shard_set::ShardSet;
-use crate::store::tests::each_seed;
-use crate::store::transfer::block::{Block, BlockReader};
-use crate::store::transfer::export::SlotExport;
-use crate::store::transfer::import::SlotImport;
-use crate::store::transfer::log::{SealCost, UNIT_BYTES_MAX};
-use crate::store::transfer::record::{LONG_VALUE_BYTES, PART_BYTES};
-use crate::store::transfer::send_buffer::SendBuffer;
-use crate::store::transfer::tests::large::{change_elements, source, write_queues};
-use crate::store::transfer::tests::writes::{any_key, change_key};
-use crate::store::transfer::tests::{
+use crate::collections::{EditOutcome, KeyOutcome};
+use crate::db::ExpiryUpdate;
+use crate::entry::INLINE_KEY_MAX;
+use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo::EvictionSlice;
+use crate::keyspace::Keyspace;
+use crate::local_slot::LocalSlot;
+use crate::shard_set::ShardSet;
+use crate::tests::each_seed;
+use crate::transfer::block::{Block, BlockReader};
+use crate::transfer::export::SlotExport;
+use crate::transfer::import::SlotImport;
+use crate::transfer::log::{SealCost, UNIT_BYTES_MAX};
+use crate::transfer::record::{LONG_VALUE_BYTES, PART_BYTES};
+use crate::transfer::send_buffer::SendBuffer;
+use crate::transfer::tests::large::{change_elements, source, write_queues};
+use crate::transfer::tests::writes::{any_key, change_key};
+use crate::transfer::tests::{
     Entries, MIGRATING, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, send_all,
     set,
 };
-use crate::store::value::set::Set;
-use crate::store::value::{Thresholds, ValueType};
+use crate::value::set::Set;
+use crate::value::{Thresholds, ValueType};
+use larder_base::rng::Rng;
+use larder_base::slot::Slot;
 
 /// A node that replicates the slots of [`MIGRATING`], and the next block for it from each shard.
 struct Replica {

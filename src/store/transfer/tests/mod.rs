@@ -1,50 +1,44 @@
 //! Migration between two keyspaces; the tests of single cases, and helpers that the tests of replication share.
 
-pub(in crate::store) mod large;
+pub(crate) mod large;
 mod log;
 mod random;
-pub(in crate::store) mod writes;
+pub(crate) mod writes;
 
 use std::collections::HashMap;
 
-use crate::base::rng::Rng;
-use crate::base::slot::{Slot, slot_of};
-use crate::store::db::{Db, ExpiryUpdate, NewString};
-use crate::store::entry::{self, Metadata};
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::EvictionSlice;
-use crate::store::index::ScanPosition;
-use crate::store::key::ShardMap;
-use crate::store::keyspace::Keyspace;
-use crate::store::transfer::export::SlotExport;
-use crate::store::transfer::import::{ImportError, SlotImport};
-use crate::store::transfer::record::{PART_BYTES, Record, RecordError};
-use crate::store::transfer::send_buffer::SendBuffer;
-use crate::store::transfer::slots::PURGED_PER_STEP;
-use crate::store::value::listpack::Element;
-use crate::store::value::{ValueRef, rdb};
+use crate::db::{Db, ExpiryUpdate, NewString};
+use crate::entry::{self, Metadata};
+use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo::EvictionSlice;
+use crate::index::ScanPosition;
+use crate::key::ShardMap;
+use crate::keyspace::Keyspace;
+use crate::transfer::export::SlotExport;
+use crate::transfer::import::{ImportError, SlotImport};
+use crate::transfer::record::{PART_BYTES, Record, RecordError};
+use crate::transfer::send_buffer::SendBuffer;
+use crate::transfer::slots::PURGED_PER_STEP;
+use crate::value::listpack::Element;
+use crate::value::{ValueRef, rdb};
+use larder_base::rng::Rng;
+use larder_base::slot::{Slot, slot_of};
 
-pub(in crate::store) const START_MS: u64 = 1_800_000_000_000;
+pub(crate) const START_MS: u64 = 1_800_000_000_000;
 /// Hash tags of migrating keys.
-pub(in crate::store) const MIGRATING: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
+pub(crate) const MIGRATING: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 /// Hash tag of the target's own keys.
 const OWN: &str = "{own}";
 
-pub(in crate::store) fn migrating_slots() -> Vec<Slot> {
+pub(crate) fn migrating_slots() -> Vec<Slot> {
     MIGRATING.iter().map(|tag| slot_of(tag.as_bytes())).collect()
 }
 
-pub(in crate::store) fn keyspace(shard_bits: u32, policy: Policy, seed: u64) -> Keyspace {
+pub(crate) fn keyspace(shard_bits: u32, policy: Policy, seed: u64) -> Keyspace {
     Keyspace::new(ShardMap::seeded(shard_bits, seed), policy, 0, seed, START_MS)
 }
 
-pub(in crate::store) fn set(
-    keyspace: &Keyspace,
-    key: &[u8],
-    value: &[u8],
-    expiry: ExpiryUpdate,
-    now_ms: u64,
-) {
+pub(crate) fn set(keyspace: &Keyspace, key: &[u8], value: &[u8], expiry: ExpiryUpdate, now_ms: u64) {
     let key = keyspace.shard_map().key(key);
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
@@ -61,11 +55,11 @@ fn remove(keyspace: &Keyspace, key: &[u8], now_ms: u64) {
     }
 }
 
-pub(in crate::store) type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>, bool)>;
+pub(crate) type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>, bool)>;
 
 /// The contents of slots, including hidden and expired entries. A value includes its attributes, and an expiration
 /// its stale window.
-pub(in crate::store) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
+pub(crate) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
     let mut entries = Entries::new();
     for &slot in slots {
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
@@ -113,13 +107,13 @@ fn content(value: ValueRef<'_>) -> Vec<u8> {
     joined(&parts)
 }
 
-pub(in crate::store) fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&mut Db)) {
+pub(crate) fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&mut Db)) {
     for shard in 0..keyspace.shards() {
         visit(keyspace.lock(shard).db(0));
     }
 }
 
-pub(in crate::store) fn flush(keyspace: &Keyspace) {
+pub(crate) fn flush(keyspace: &Keyspace) {
     for mut shard in keyspace.all_shards().into_iter().map(|number| keyspace.lock(number)) {
         shard.take_db(0);
     }
@@ -133,7 +127,7 @@ fn purge(keyspace: &Keyspace) {
     }
 }
 
-pub(in crate::store) fn deliver(
+pub(crate) fn deliver(
     import: &mut SlotImport,
     target: &Keyspace,
     frame: &[u8],
@@ -147,7 +141,7 @@ pub(in crate::store) fn deliver(
 }
 
 /// Sends everything that is left.
-pub(in crate::store) fn send_all(
+pub(crate) fn send_all(
     export: &mut SlotExport,
     import: &mut SlotImport,
     source: &Keyspace,

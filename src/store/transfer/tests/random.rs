@@ -10,15 +10,15 @@ use super::writes::{any_key, change_key};
 use super::{
     OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove, send_all, set,
 };
-use crate::base::rng::Rng;
-use crate::store::db::ExpiryUpdate;
-use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::EvictionSlice;
-use crate::store::index::scan::ScanCursor;
-use crate::store::keyspace::Keyspace;
-use crate::store::transfer::export::SlotExport;
-use crate::store::transfer::import::SlotImport;
-use crate::store::transfer::send_buffer::SendBuffer;
+use crate::db::ExpiryUpdate;
+use crate::eviction::policy::Policy;
+use crate::eviction::s3fifo::EvictionSlice;
+use crate::index::scan::ScanCursor;
+use crate::keyspace::Keyspace;
+use crate::transfer::export::SlotExport;
+use crate::transfer::import::SlotImport;
+use crate::transfer::send_buffer::SendBuffer;
+use larder_base::rng::Rng;
 
 const OWN_KEYS: usize = 40;
 

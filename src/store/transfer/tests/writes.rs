@@ -1,27 +1,27 @@
 //! Random writes of clients, also for the tests of replication.
 
 use super::{MIGRATING, set};
-use crate::base::rng::Rng;
-use crate::store::attributes::{AttributesBuf, CacheTag};
-use crate::store::collections::{EditError, EditOutcome};
-use crate::store::db::{Db, ExpiryUpdate, Found};
-use crate::store::entry::Metadata;
-use crate::store::key::Key;
-use crate::store::keyspace::Keyspace;
-use crate::store::put::NewValue;
-use crate::store::transfer::record::PART_BYTES;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-use crate::store::value::list::{List, ListEnd};
-use crate::store::value::set::Set;
-use crate::store::value::stream::{NewId, Stream, StreamId};
-use crate::store::value::zset::{AddOptions, SortedSet};
-use crate::store::value::{Thresholds, ValueType};
+use crate::attributes::{AttributesBuf, CacheTag};
+use crate::collections::{EditError, EditOutcome};
+use crate::db::{Db, ExpiryUpdate, Found};
+use crate::entry::Metadata;
+use crate::key::Key;
+use crate::keyspace::Keyspace;
+use crate::put::NewValue;
+use crate::transfer::record::PART_BYTES;
+use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::list::{List, ListEnd};
+use crate::value::set::Set;
+use crate::value::stream::{NewId, Stream, StreamId};
+use crate::value::zset::{AddOptions, SortedSet};
+use crate::value::{Thresholds, ValueType};
+use larder_base::rng::Rng;
 
 /// Hash tag of keys that do not migrate.
-pub(in crate::store) const STAYING: &str = "{stays}";
+pub(crate) const STAYING: &str = "{stays}";
 
 /// One of `keys` keys. A few are longer than an entry holds, fewer longer than a record holds.
-pub(in crate::store) fn any_key(rng: &mut Rng, keys: u64) -> Vec<u8> {
+pub(crate) fn any_key(rng: &mut Rng, keys: u64) -> Vec<u8> {
     let number = rng.below(keys);
     let tag = if number.is_multiple_of(9) { STAYING } else { MIGRATING[number as usize % MIGRATING.len()] };
     let length = match number {
@@ -59,7 +59,7 @@ fn any_attributes(rng: &mut Rng) -> AttributesBuf {
 }
 
 /// Runs a random write command on a key.
-pub(in crate::store) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8]) {
+pub(crate) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8]) {
     let value = any_value(rng);
     let expiry = any_expiry(rng, now_ms);
     let choice = rng.below(20);

@@ -8,14 +8,14 @@
 
 use std::collections::HashSet;
 
-pub use crate::store::value::hash::table::{Field, FieldTable};
+pub use crate::value::hash::table::{Field, FieldTable};
 
 use super::listpack::{Element, Pack, PackBuf, PackOffset};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
-use crate::base::num::IntegerText;
-use crate::base::rng::Rng;
-use crate::store::value::dirty_elements::DirtyElements;
-use crate::store::value::hash_table::element_hash;
+use crate::value::dirty_elements::DirtyElements;
+use crate::value::hash_table::element_hash;
+use larder_base::num::IntegerText;
+use larder_base::rng::Rng;
 
 /// Listpack elements per field, without and with an expiration time.
 const PAIR: usize = 2;
@@ -547,7 +547,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// One step of an HSCAN iteration over fields that have not expired: see
-    /// [`ElementTable::scan`](crate::store::value::hash_table::ElementTable::scan). A listpack is returned in one
+    /// [`ElementTable::scan`](crate::value::hash_table::ElementTable::scan). A listpack is returned in one
     /// step.
     pub fn scan(
         self,

@@ -14,11 +14,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::rng::Rng;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::dirty_elements::DirtyElements;
-use crate::store::value::hash_table::{ElementTable, element_hash};
-use crate::store::value::small_bytes::SmallBytes;
+use crate::memory::size_class::size_class;
+use crate::value::dirty_elements::DirtyElements;
+use crate::value::hash_table::{ElementTable, element_hash};
+use crate::value::small_bytes::SmallBytes;
+use larder_base::rng::Rng;
 
 /// Memory per expiration time in a `BTreeSet` whose nodes are two thirds full, as usual.
 const EXPIRY_NODE_BYTES: usize = 28;

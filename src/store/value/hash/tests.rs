@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::{FieldExpiryUpdate, Hash, HashRef, is_valid};
-use crate::base::rng::Rng;
-use crate::store::value::{Collection, Thresholds};
+use crate::value::{Collection, Thresholds};
+use larder_base::rng::Rng;
 
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 

@@ -5,8 +5,8 @@
 //!
 //! A bucket holds at most [`BUCKET_MAX`] elements; callers check this before [`TableBucket::push`].
 
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
+use crate::cpu;
+use crate::memory::size_class::size_class;
 
 /// Most elements of a bucket: positions take nine bits, and `VACANT` reserves one value.
 pub const BUCKET_MAX: usize = 511;

@@ -6,10 +6,10 @@
 //! - `overflow` holds the elements that no allowed split can separate. It is empty unless hundreds of hashes share
 //!   their first bits.
 
-use crate::base::rng::Rng;
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::hash_table::bucket::{BUCKET_MAX, TableBucket};
+use crate::cpu;
+use crate::memory::size_class::size_class;
+use crate::value::hash_table::bucket::{BUCKET_MAX, TableBucket};
+use larder_base::rng::Rng;
 
 /// Two neighbours merge if they hold at most this many elements together.
 const MERGE_MAX: usize = BUCKET_MAX / 2;

@@ -14,12 +14,12 @@ use std::sync::OnceLock;
 
 use ahash::RandomState;
 
-use crate::base::rng::Rng;
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
-pub use crate::store::value::hash_table::bucket::BUCKET_MAX;
-use crate::store::value::hash_table::bucket::TableBucket;
-use crate::store::value::hash_table::directory::TableDirectory;
+use crate::cpu;
+use crate::memory::size_class::size_class;
+pub use crate::value::hash_table::bucket::BUCKET_MAX;
+use crate::value::hash_table::bucket::TableBucket;
+use crate::value::hash_table::directory::TableDirectory;
+use larder_base::rng::Rng;
 
 /// Bits of the hash in the cursor of a scan. Clients get it with further bits, which must fit into a double.
 pub const CURSOR_BITS: u32 = 37;

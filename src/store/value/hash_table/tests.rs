@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{BUCKET_MAX, ElementTable, element_hash};
-use crate::base::rng::Rng;
+use larder_base::rng::Rng;
 
 fn hash(number: &u64) -> u64 {
     element_hash(&number.to_le_bytes())

@@ -5,7 +5,7 @@ use super::{
     get, invalidate, merge, murmur64a, raise, raise_dense, register_for, registers, self_test, set, sparse,
     to_dense,
 };
-use crate::base::rng::Rng;
+use larder_base::rng::Rng;
 
 #[test]
 fn the_hash_matches_redis() {

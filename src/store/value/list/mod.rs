@@ -6,10 +6,10 @@
 //!
 //! An empty list is valid here; the caller removes the key.
 
-use crate::store::cpu;
-use crate::store::value::list::quicklist::{QuickList, QuickListIter};
-use crate::store::value::listpack::{self, Element, Needle, Pack, PackBuf};
-use crate::store::value::{Collection, PackedEncoding, Thresholds, ValueType};
+use crate::cpu;
+use crate::value::list::quicklist::{QuickList, QuickListIter};
+use crate::value::listpack::{self, Element, Needle, Pack, PackBuf};
+use crate::value::{Collection, PackedEncoding, Thresholds, ValueType};
 
 /// Byte limit of a chunk if `list-max-listpack-size` counts elements.
 const COUNTED_BYTES_MAX: usize = 8192;
@@ -45,7 +45,7 @@ const SINGLE_PAGE_BYTES: [usize; 3] = [4096, 8192, 16_384];
 
 /// Limits that `list-max-listpack-size` sets for a single listpack, and for each chunk of a quicklist.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store::value) struct ChunkLimit {
+pub(in crate::value) struct ChunkLimit {
     bytes: usize,
     /// Limit in a quicklist, at most `bytes`.
     chunk_bytes: usize,

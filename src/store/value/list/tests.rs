@@ -1,10 +1,10 @@
 //! Lists against deques of strings, at limits small enough that chunks split, merge and vanish.
 
 use super::{List, ListEnd, ListRef};
-use crate::base::rng::Rng;
-use crate::store::value::list::quicklist::DeltaStep;
-use crate::store::value::listpack::{Element, PackBuf};
-use crate::store::value::{Collection, Thresholds};
+use crate::value::list::quicklist::DeltaStep;
+use crate::value::listpack::{Element, PackBuf};
+use crate::value::{Collection, Thresholds};
+use larder_base::rng::Rng;
 use std::collections::VecDeque;
 
 fn thresholds(list_max_listpack_size: i64) -> Thresholds {

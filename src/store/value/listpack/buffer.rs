@@ -10,9 +10,9 @@ use super::{
     BACK_BYTES_MAX, COUNT_UNKNOWN, END, Element, HEADER_BYTES, INTEGER_TEXT_MAX, PACK_BYTES_MAX, Pack,
     PackOffset, element_len, encode_back_len,
 };
-use crate::base::num::parse_i64;
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
+use crate::cpu;
+use crate::memory::size_class::size_class;
+use larder_base::num::parse_i64;
 
 /// Longest encoding before the content of an element: one byte and an 8-byte integer.
 const FRONT_BYTES_MAX: usize = 9;

@@ -12,7 +12,7 @@ mod buffer;
 
 pub use buffer::{Appender, PackBuf, encoded_len};
 
-use crate::base::num::{IntegerText, parse_f64, parse_i64};
+use larder_base::num::{IntegerText, parse_f64, parse_i64};
 
 /// Length of the header before the first element.
 pub const HEADER_BYTES: usize = 6;

@@ -1,8 +1,8 @@
 //! Listpacks against lists of strings, and against bytes that Redis wrote.
 
 use super::{Element, HEADER_BYTES, Pack, PackBuf, PackOffset, encoded_len};
-use crate::base::rng::Rng;
-use crate::store::memory::size_class::size_class;
+use crate::memory::size_class::size_class;
+use larder_base::rng::Rng;
 
 fn texts(pack: Pack<'_>) -> Vec<Vec<u8>> {
     pack.iter().map(Element::to_vec).collect()

@@ -8,13 +8,13 @@
 
 use super::write::{FieldLayout, put_element, put_length};
 use super::{Dialect, MalformedValue, decode, kind};
-use crate::store::value::hash::{FieldExpiryUpdate, HashRef};
-use crate::store::value::list::List;
-use crate::store::value::rdb::list_delta;
-use crate::store::value::rdb::stream_delta::{self, PartBounds};
-use crate::store::value::stream::Stream;
-use crate::store::value::zset::{AddOptions, SortedSetRef};
-use crate::store::value::{Collection, Thresholds, Typed, Value, ValueRef};
+use crate::value::hash::{FieldExpiryUpdate, HashRef};
+use crate::value::list::List;
+use crate::value::rdb::list_delta;
+use crate::value::rdb::stream_delta::{self, PartBounds};
+use crate::value::stream::Stream;
+use crate::value::zset::{AddOptions, SortedSetRef};
+use crate::value::{Collection, Thresholds, Typed, Value, ValueRef};
 
 /// Collections with more heap memory than this are sent in parts.
 pub const LARGE_BYTES: usize = 256 * 1024;
@@ -238,13 +238,13 @@ pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
 #[cfg(test)]
 mod tests {
     use super::{append_part, encode_part, needs_parts};
-    use crate::store::value::dirty_elements::Tracker;
-    use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-    use crate::store::value::list::{List, ListEnd};
-    use crate::store::value::rdb::{Dialect, decode, encode};
-    use crate::store::value::set::Set;
-    use crate::store::value::zset::{AddOptions, SortedSet};
-    use crate::store::value::{Thresholds, Typed, Value};
+    use crate::value::dirty_elements::Tracker;
+    use crate::value::hash::{FieldExpiryUpdate, Hash};
+    use crate::value::list::{List, ListEnd};
+    use crate::value::rdb::{Dialect, decode, encode};
+    use crate::value::set::Set;
+    use crate::value::zset::{AddOptions, SortedSet};
+    use crate::value::{Thresholds, Typed, Value};
 
     /// Large collections with their names: small elements, and a few long ones.
     fn large() -> Vec<(&'static str, Value)> {

@@ -9,13 +9,13 @@
 use super::read::RdbReader;
 use super::write::{put_length, put_string};
 use super::{MalformedValue, decode, kind};
-use crate::store::value::dirty_elements::TrackerId;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-use crate::store::value::rdb::chunked::{BOUNDS, PART_BYTES, PART_ELEMENTS, apply_delta, merge};
-use crate::store::value::rdb::{list_delta, stream_delta};
-use crate::store::value::set::Set;
-use crate::store::value::zset::{AddOptions, SortedSet};
-use crate::store::value::{Thresholds, Typed, Value, ValueRef};
+use crate::value::dirty_elements::TrackerId;
+use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::rdb::chunked::{BOUNDS, PART_BYTES, PART_ELEMENTS, apply_delta, merge};
+use crate::value::rdb::{list_delta, stream_delta};
+use crate::value::set::Set;
+use crate::value::zset::{AddOptions, SortedSet};
+use crate::value::{Thresholds, Typed, Value, ValueRef};
 
 /// Changes of a large collection since the last delta, checked but not yet applied.
 #[derive(Debug)]

@@ -13,10 +13,10 @@
 use super::kind;
 use super::read::{MalformedValue, RdbReader, pack};
 use super::write::{put_length, put_string};
-use crate::store::value::dirty_elements::TrackerId;
-use crate::store::value::list::List;
-use crate::store::value::list::quicklist::{DeltaHeader, DeltaStep};
-use crate::store::value::listpack::PackBuf;
+use crate::value::dirty_elements::TrackerId;
+use crate::value::list::List;
+use crate::value::list::quicklist::{DeltaHeader, DeltaStep};
+use crate::value::listpack::PackBuf;
 
 const SKIP: u8 = 0;
 const KEEP: u8 = 1;

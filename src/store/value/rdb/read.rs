@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use super::{container, kind, lzf, mark, streams, string, ziplist};
-use crate::base::num::{IntegerText, parse_f64};
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-use crate::store::value::list::{List, ListEnd};
-use crate::store::value::listpack::{Element, Pack, PackBuf};
-use crate::store::value::set::Set;
-use crate::store::value::small_bytes::SmallBytes;
-use crate::store::value::zset::SortedSet;
-use crate::store::value::{Collection, PackedEncoding, Thresholds, Typed, Value};
+use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::list::{List, ListEnd};
+use crate::value::listpack::{Element, Pack, PackBuf};
+use crate::value::set::Set;
+use crate::value::small_bytes::SmallBytes;
+use crate::value::zset::SortedSet;
+use crate::value::{Collection, PackedEncoding, Thresholds, Typed, Value};
+use larder_base::num::{IntegerText, parse_f64};
 
 /// Limit for all decompressed strings of one value together.
 pub const DECOMPRESSED_MAX_BYTES: usize = 512 * 1024 * 1024;

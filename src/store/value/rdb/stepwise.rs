@@ -5,7 +5,7 @@ use super::chunked::{PART_BYTES, PartStart, encode_elements, encode_members};
 use super::read::RdbReader;
 use super::write::{put_length, put_string};
 use super::{Dialect, container, encode, kind, streams};
-use crate::store::value::{Value, ValueRef};
+use crate::value::{Value, ValueRef};
 
 /// Approximate bytes of one step over a list or stream. Their nodes are only copied.
 const NODES_BYTES: usize = 4 * PART_BYTES;

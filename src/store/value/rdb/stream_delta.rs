@@ -23,9 +23,9 @@ use super::kind;
 use super::read::{MalformedValue, RdbReader, pack};
 use super::streams::{NONE, put_id, read_id, read_raw_id};
 use super::write::{put_length, put_string};
-use crate::store::value::dirty_elements::TrackerId;
-use crate::store::value::listpack::PackBuf;
-use crate::store::value::stream::{
+use crate::value::dirty_elements::TrackerId;
+use crate::value::listpack::PackBuf;
+use crate::value::stream::{
     Consumer, ConsumerGroup, ConsumerId, DirtyItem, Nack, Stream, StreamEntries, StreamId, StreamMeta,
 };
 
@@ -343,14 +343,14 @@ mod tests {
     use super::{
         PENDING_REMOVED, PartBounds, StreamPartStart, StreamPartWriter, apply, encode, encode_delta,
     };
-    use crate::base::rng::Rng;
-    use crate::store::value::Thresholds;
-    use crate::store::value::dirty_elements::Tracker;
-    use crate::store::value::rdb::Dialect;
-    use crate::store::value::rdb::streams;
-    use crate::store::value::stream::{
+    use crate::value::Thresholds;
+    use crate::value::dirty_elements::Tracker;
+    use crate::value::rdb::Dialect;
+    use crate::value::rdb::streams;
+    use crate::value::stream::{
         ConsumerGroup, Nack, NewId, Stream, StreamEntries, StreamId, Trim, TrimStrategy,
     };
+    use larder_base::rng::Rng;
 
     fn dump(stream: &Stream) -> Vec<u8> {
         let mut bytes = Vec::new();

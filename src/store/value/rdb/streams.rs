@@ -7,8 +7,8 @@
 use super::read::{MalformedValue, RdbReader};
 use super::write::{put_length, put_string};
 use super::{Dialect, kind};
-use crate::store::value::listpack::{Pack, PackBuf};
-use crate::store::value::stream::{
+use crate::value::listpack::{Pack, PackBuf};
+use crate::value::stream::{
     ConsumerGroup, ID_BYTES, LoadedConsumer, Stream, StreamEntries, StreamId, StreamMeta,
 };
 

@@ -2,12 +2,12 @@
 
 use super::read::{MalformedValue, decode};
 use super::{Dialect, encode, version_of};
-use crate::base::rng::Rng;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-use crate::store::value::list::{List, ListEnd};
-use crate::store::value::set::Set;
-use crate::store::value::zset::{AddOptions, SortedSet};
-use crate::store::value::{Thresholds, Typed, Value, ValueRef};
+use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::list::{List, ListEnd};
+use crate::value::set::Set;
+use crate::value::zset::{AddOptions, SortedSet};
+use crate::value::{Thresholds, Typed, Value, ValueRef};
+use larder_base::rng::Rng;
 use std::collections::BTreeMap;
 
 /// All elements of a value in a canonical order.
@@ -99,9 +99,7 @@ fn values_survive_a_round_trip() {
 
 #[test]
 fn streams_survive_a_round_trip() {
-    use crate::store::value::stream::{
-        ConsumerGroup, LoadedConsumer, NewId, Stream, StreamEntries, StreamId,
-    };
+    use crate::value::stream::{ConsumerGroup, LoadedConsumer, NewId, Stream, StreamEntries, StreamId};
     let thresholds = Thresholds::default();
     let mut log = StreamEntries::new();
     for number in 1..500 {

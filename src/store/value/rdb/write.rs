@@ -1,12 +1,12 @@
 //! Encodes values. Packed values are copied as they are if the reader supports their encoding.
 
 use super::{Dialect, container, kind, mark, streams, string};
-use crate::base::num::parse_i64;
-use crate::store::value::ValueRef;
-use crate::store::value::hash::HashRef;
-use crate::store::value::listpack::Element;
-use crate::store::value::set::SetRef;
-use crate::store::value::zset::SortedSetRef;
+use crate::value::ValueRef;
+use crate::value::hash::HashRef;
+use crate::value::listpack::Element;
+use crate::value::set::SetRef;
+use crate::value::zset::SortedSetRef;
+use larder_base::num::parse_i64;
 
 /// Longest text to try as a 32-bit integer.
 const INTEGER_TEXT_MAX: usize = 11;

@@ -1,7 +1,7 @@
 //! Decodes ziplists and zipmaps, the packed encodings that Redis used before listpacks.
 
 use super::read::MalformedValue;
-use crate::store::value::listpack::Element;
+use crate::value::listpack::Element;
 
 /// Header of a ziplist: total length, offset of the last entry, number of entries.
 const HEADER_BYTES: usize = 10;
@@ -122,7 +122,7 @@ fn zipmap_text(bytes: &[u8], has_free: bool) -> Option<(&[u8], &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::{elements, zipmap};
-    use crate::store::value::listpack::Element;
+    use crate::value::listpack::Element;
 
     fn texts(found: Vec<Element<'_>>) -> Vec<Vec<u8>> {
         found.into_iter().map(Element::to_vec).collect()

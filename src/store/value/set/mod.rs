@@ -9,13 +9,13 @@ use std::collections::HashSet;
 use super::intset::{INTS_MAX, IntBuf, Ints};
 use super::listpack::{Element, Pack, PackBuf};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
-use crate::base::num::{IntegerText, parse_i64};
-use crate::base::rng::Rng;
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::dirty_elements::DirtyElements;
-use crate::store::value::hash_table::{ElementTable, element_hash};
-use crate::store::value::small_bytes::SmallBytes;
+use crate::cpu;
+use crate::memory::size_class::size_class;
+use crate::value::dirty_elements::DirtyElements;
+use crate::value::hash_table::{ElementTable, element_hash};
+use crate::value::small_bytes::SmallBytes;
+use larder_base::num::{IntegerText, parse_i64};
+use larder_base::rng::Rng;
 
 /// Longest decimal text of an `i64`.
 const INTEGER_TEXT_MAX: usize = 20;

@@ -1,8 +1,8 @@
 //! Sets against ordered sets of byte strings, in all encodings.
 
 use super::{Set, SetRef};
-use crate::base::rng::Rng;
-use crate::store::value::{Collection, Thresholds};
+use crate::value::{Collection, Thresholds};
+use larder_base::rng::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 
 fn members(set: SetRef<'_>) -> BTreeSet<Vec<u8>> {

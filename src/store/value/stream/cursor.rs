@@ -3,10 +3,10 @@
 //! A cursor returns the ID of an entry, and then its field-value pairs one by one. Pairs are read from the node
 //! without copying or allocating; those not requested are skipped. Deleted entries are skipped as well.
 
-use crate::store::value::listpack::{Element, Pack, PackBuf, PackOffset};
-use crate::store::value::stream::id::StreamId;
-use crate::store::value::stream::id_map::{IdMap, IdMapPosition};
-use crate::store::value::stream::node::{self, EntryHeader, NodeHeader};
+use crate::value::listpack::{Element, Pack, PackBuf, PackOffset};
+use crate::value::stream::id::StreamId;
+use crate::value::stream::id_map::{IdMap, IdMapPosition};
+use crate::value::stream::node::{self, EntryHeader, NodeHeader};
 
 /// Entries to check backwards from the end of the last node. Finds the start of a range near the end quickly.
 const NEAR_END: usize = 8;

@@ -10,9 +10,9 @@ use super::group::ConsumerGroup;
 use super::id::StreamId;
 use super::node::{self, NodeHeader};
 use super::{Stream, group_bytes};
-use crate::store::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
-use crate::store::value::listpack::PackBuf;
-use crate::store::value::stream::entries::{StreamEntries, StreamMeta};
+use crate::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
+use crate::value::listpack::PackBuf;
+use crate::value::stream::entries::{StreamEntries, StreamMeta};
 
 const ID: u8 = 0;
 const NAME: u8 = 1;

@@ -3,13 +3,13 @@
 //! New entries get IDs greater than the last one; any entry can be deleted. The strings of one entry stay below 1
 //! GiB in total. A node accepts entries up to the limits of [`Thresholds`].
 
-use crate::store::value::Thresholds;
-use crate::store::value::dirty_elements::DirtyElements;
-use crate::store::value::listpack::{Pack, PackBuf, PackOffset};
-use crate::store::value::stream::cursor::{Direction, EntryCursor};
-use crate::store::value::stream::id::StreamId;
-use crate::store::value::stream::id_map::IdMap;
-use crate::store::value::stream::node::{self, EntryHeader, NodeHeader};
+use crate::value::Thresholds;
+use crate::value::dirty_elements::DirtyElements;
+use crate::value::listpack::{Pack, PackBuf, PackOffset};
+use crate::value::stream::cursor::{Direction, EntryCursor};
+use crate::value::stream::id::StreamId;
+use crate::value::stream::id_map::IdMap;
+use crate::value::stream::node::{self, EntryHeader, NodeHeader};
 use std::fmt;
 
 /// Limit for a node, and for the strings of one entry.

@@ -4,11 +4,11 @@
 //! consumer. Every change updates both. Consumers have numbers, so a pending entry refers to its consumer in four
 //! bytes.
 
-use crate::store::memory::size_class::size_class;
-use crate::store::value::dirty_elements::DirtyElements;
-use crate::store::value::stream::entries::StreamEntries;
-use crate::store::value::stream::id::StreamId;
-use crate::store::value::stream::id_map::IdMap;
+use crate::memory::size_class::size_class;
+use crate::value::dirty_elements::DirtyElements;
+use crate::value::stream::entries::StreamEntries;
+use crate::value::stream::id::StreamId;
+use crate::value::stream::id_map::IdMap;
 use std::collections::BTreeMap;
 use std::fmt;
 

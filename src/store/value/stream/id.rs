@@ -2,7 +2,7 @@
 //!
 //! Parsing accepts exactly what Redis accepts; formatting produces the canonical text. Neither allocates.
 
-use crate::base::num::{IntegerText, parse_i64, parse_u64};
+use larder_base::num::{IntegerText, parse_i64, parse_u64};
 
 /// Two numbers of 20 digits and the dash.
 const TEXT_MAX_BYTES: usize = 41;

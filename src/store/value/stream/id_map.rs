@@ -6,8 +6,8 @@
 //! Invariants: no chunk is empty or longer than `CHUNK_MAX`; IDs ascend throughout. A change moves the elements of
 //! at most two chunks, and sometimes the handles of the chunks on the nearer side.
 
-use crate::store::memory::size_class::size_class;
-use crate::store::value::stream::id::StreamId;
+use crate::memory::size_class::size_class;
+use crate::value::stream::id::StreamId;
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -311,8 +311,8 @@ impl<V> IdMap<V> {
 #[cfg(test)]
 mod tests {
     use super::IdMap;
-    use crate::base::rng::Rng;
-    use crate::store::value::stream::id::StreamId;
+    use crate::value::stream::id::StreamId;
+    use larder_base::rng::Rng;
     use std::collections::BTreeMap;
 
     /// Inserts at the end or anywhere, removes at the start or anywhere; `range` is the number of distinct IDs.

@@ -25,15 +25,15 @@ mod model;
 pub mod node;
 pub mod trim;
 
-pub use crate::store::value::stream::delta::DirtyItem;
-pub use crate::store::value::stream::entries::{NewId, StreamAddError, StreamEntries, StreamMeta};
+pub use crate::value::stream::delta::DirtyItem;
+pub use crate::value::stream::entries::{NewId, StreamAddError, StreamEntries, StreamMeta};
 pub use cursor::{Direction, EntryCursor};
 pub use group::{Consumer, ConsumerGroup, ConsumerId, LoadedConsumer, Nack};
 pub use id::{ID_BYTES, IdText, StreamId};
 pub use trim::{Trim, TrimStrategy};
 
-use crate::store::memory::size_class::size_class;
-use crate::store::value::{Collection, PackedEncoding, ValueType};
+use crate::memory::size_class::size_class;
+use crate::value::{Collection, PackedEncoding, ValueType};
 use std::fmt;
 
 /// Nodes to examine for [`Stream::radix_nodes`].

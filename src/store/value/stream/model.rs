@@ -1,12 +1,12 @@
 //! Streams against a plain map after random operations, and the node layout against bytes from Redis.
 
-use crate::base::rng::Rng;
-use crate::store::value::Thresholds;
-use crate::store::value::listpack::{Pack, PackBuf};
-use crate::store::value::stream::{
+use crate::value::Thresholds;
+use crate::value::listpack::{Pack, PackBuf};
+use crate::value::stream::{
     ConsumerGroup, Direction, LoadedConsumer, Nack, NewId, Stream, StreamAddError, StreamEntries, StreamId,
     StreamMeta, Trim, TrimStrategy,
 };
+use larder_base::rng::Rng;
 use std::collections::BTreeMap;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;

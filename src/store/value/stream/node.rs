@@ -15,8 +15,8 @@
 //! Received nodes are validated by [`check`] before use. Functions here return `None` on invalid data and never
 //! panic.
 
-use crate::store::value::listpack::{Pack, PackBuf, PackOffset};
-use crate::store::value::stream::id::StreamId;
+use crate::value::listpack::{Pack, PackBuf, PackOffset};
+use crate::value::stream::id::StreamId;
 
 /// Flag of a deleted entry.
 pub const DELETED: i64 = 1;

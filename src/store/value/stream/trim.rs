@@ -3,10 +3,10 @@
 //! Exact trimming deletes single entries in the last affected node. Approximate trimming removes whole nodes only,
 //! and can be limited to a number of entries.
 
-use crate::store::value::listpack::{PackBuf, PackOffset};
-use crate::store::value::stream::entries::{self, StreamEntries};
-use crate::store::value::stream::id::StreamId;
-use crate::store::value::stream::node::{self, EntryHeader, NodeHeader};
+use crate::value::listpack::{PackBuf, PackOffset};
+use crate::value::stream::entries::{self, StreamEntries};
+use crate::value::stream::id::StreamId;
+use crate::value::stream::node::{self, EntryHeader, NodeHeader};
 
 /// Which entries to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

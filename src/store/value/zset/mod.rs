@@ -12,17 +12,17 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-pub use crate::store::value::zset::range::{LexBound, LexRange, ScoreBound, ScoreRange};
-pub use crate::store::value::zset::read::{SortedSetIter, SortedSetRef};
+pub use crate::value::zset::range::{LexBound, LexRange, ScoreBound, ScoreRange};
+pub use crate::value::zset::read::{SortedSetIter, SortedSetRef};
 
 use super::listpack::{Element, Pack, PackBuf};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
-use crate::store::memory::size_class::size_class;
-use crate::store::value::dirty_elements::DirtyElements;
-use crate::store::value::hash_table::element_hash;
-use crate::store::value::small_bytes::SmallBytes;
-use crate::store::value::zset::large::LargeSortedSet;
-use crate::store::value::zset::packed::{insert_packed, is_sorted_set, score_of, with_score};
+use crate::memory::size_class::size_class;
+use crate::value::dirty_elements::DirtyElements;
+use crate::value::hash_table::element_hash;
+use crate::value::small_bytes::SmallBytes;
+use crate::value::zset::large::LargeSortedSet;
+use crate::value::zset::packed::{insert_packed, is_sorted_set, score_of, with_score};
 
 /// An owned sorted set, for writing.
 #[derive(Clone, Debug)]

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::order;
-use crate::base::num::{DoubleText, parse_f64};
-use crate::store::value::listpack::{Element, Pack, PackBuf, PackOffset};
+use crate::value::listpack::{Element, Pack, PackBuf, PackOffset};
+use larder_base::num::{DoubleText, parse_f64};
 
 /// Decodes a score in a listpack. Invalid text reads as 0.
 #[inline]

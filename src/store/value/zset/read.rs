@@ -9,8 +9,8 @@ use super::large::{LargeSortedSet, LargeSortedSetIter};
 use super::order;
 use super::packed::score_of;
 use super::range::{LexRange, ScoreRange};
-use crate::store::value::hash_table::element_hash;
-use crate::store::value::listpack::{self, Element, Pack};
+use crate::value::hash_table::element_hash;
+use crate::value::listpack::{self, Element, Pack};
 
 /// A borrowed sorted set, for reading.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@ use super::{
     AddOptions, Collection, LexBound, LexRange, PackBuf, PackedEncoding, ScoreBound, ScoreRange, SortedSet,
     Thresholds, ZaddOutcome,
 };
-use crate::base::rng::Rng;
+use larder_base::rng::Rng;
 use std::collections::BTreeMap;
 
 fn sorted(model: &BTreeMap<Vec<u8>, f64>) -> Vec<(Vec<u8>, f64)> {

@@ -11,9 +11,9 @@
 use std::collections::vec_deque::IntoIter;
 
 use super::{ListChunk, QuickList};
-use crate::store::value::dirty_elements::TrackerId;
-use crate::store::value::list::quicklist::edit::ListEdit;
-use crate::store::value::listpack::{Pack, PackBuf};
+use crate::value::dirty_elements::TrackerId;
+use crate::value::list::quicklist::edit::ListEdit;
+use crate::value::listpack::{Pack, PackBuf};
 
 /// A delta may hold at least this many new bytes per chunk of the list. The cost of walking a long list then stays
 /// in proportion to the data sent.

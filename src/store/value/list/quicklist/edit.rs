@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::{DeltaStep, ListChunk, QuickList};
-use crate::store::value::dirty_elements::TrackerId;
-use crate::store::value::listpack::PackBuf;
+use crate::value::dirty_elements::TrackerId;
+use crate::value::listpack::PackBuf;
 
 /// Most ranges of unchanged chunks. Beyond it, the shortest one is sent again.
 const RANGES_MAX: usize = 8;

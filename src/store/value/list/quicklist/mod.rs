@@ -9,13 +9,13 @@
 mod delta;
 mod edit;
 
-pub use crate::store::value::list::quicklist::delta::{DeltaHeader, DeltaStep};
+pub use crate::value::list::quicklist::delta::{DeltaHeader, DeltaStep};
 
 use super::{ChunkLimit, ListEnd, remove_from, take_end};
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::list::quicklist::delta::ListTrackers;
-use crate::store::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
+use crate::cpu;
+use crate::memory::size_class::size_class;
+use crate::value::list::quicklist::delta::ListTrackers;
+use crate::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
 use std::collections::VecDeque;
 
 /// Most bytes that an element needs in addition to its text.

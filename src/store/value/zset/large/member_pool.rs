@@ -7,9 +7,9 @@
 //! A vacant slot has the score NaN, which no member has. Its text holds the numbers of the previous and next
 //! vacant slot. The last slot is never vacant.
 
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::small_bytes::SmallBytes;
+use crate::cpu;
+use crate::memory::size_class::size_class;
+use crate::value::small_bytes::SmallBytes;
 
 /// Members per page: 32 KiB.
 const PAGE_MEMBERS: usize = 1024;

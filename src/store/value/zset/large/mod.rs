@@ -9,12 +9,12 @@
 mod btree;
 mod member_pool;
 
-use crate::store::value::dirty_elements::DirtyElements;
-use crate::store::value::hash_table::{ElementTable, element_hash};
-use crate::store::value::small_bytes::SmallBytes;
+use crate::value::dirty_elements::DirtyElements;
+use crate::value::hash_table::{ElementTable, element_hash};
+use crate::value::small_bytes::SmallBytes;
 
-use crate::store::value::zset::large::btree::ScoreTree;
-use crate::store::value::zset::large::member_pool::MemberPool;
+use crate::value::zset::large::btree::ScoreTree;
+use crate::value::zset::large::member_pool::MemberPool;
 
 /// Most members to move per removal, so that memory shrinks with the set.
 const MOVES_PER_REMOVAL: usize = 2;
@@ -251,7 +251,7 @@ impl ExactSizeIterator for LargeSortedSetIter<'_> {}
 #[cfg(test)]
 mod tests {
     use super::{LargeSortedSet, SmallBytes, element_hash};
-    use crate::base::rng::Rng;
+    use larder_base::rng::Rng;
     use std::collections::{BTreeMap, HashMap};
 
     /// Members and scores, and the order that follows from them.

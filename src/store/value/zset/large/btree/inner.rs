@@ -2,7 +2,7 @@
 
 use super::leaf::{LEAF_MAX, LEAF_MIN};
 use super::{NodeCounts, ScoreKey, ScoreTreeNode, balance_shift, rank_in};
-use crate::store::value::zset::large::member_pool::MemberPool;
+use crate::value::zset::large::member_pool::MemberPool;
 
 /// Most children of an inner node: 1,000 bytes with its length.
 const INNER_MAX: usize = 31;

@@ -1,7 +1,7 @@
 //! Leaves of the score tree: sorted arrays of scores and member numbers.
 
 use super::{ScoreChange, ScoreKey, rank_in};
-use crate::store::value::zset::large::member_pool::MemberPool;
+use crate::value::zset::large::member_pool::MemberPool;
 
 /// Most entries of a leaf: 760 bytes with its length.
 pub(super) const LEAF_MAX: usize = 63;

@@ -14,11 +14,11 @@
 mod inner;
 mod leaf;
 
-use crate::store::cpu;
-use crate::store::memory::size_class::size_class;
-use crate::store::value::zset::large::btree::inner::{INNER_MIN, Inner};
-use crate::store::value::zset::large::btree::leaf::{LEAF_MIN, Leaf};
-use crate::store::value::zset::large::member_pool::MemberPool;
+use crate::cpu;
+use crate::memory::size_class::size_class;
+use crate::value::zset::large::btree::inner::{INNER_MIN, Inner};
+use crate::value::zset::large::btree::leaf::{LEAF_MIN, Leaf};
+use crate::value::zset::large::member_pool::MemberPool;
 
 /// Elements per cache line.
 const LINE_SCORES: usize = 8;

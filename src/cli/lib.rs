@@ -1,0 +1,311 @@
+//! The command line: the flags of the server, and the subcommands.
+//!
+//! Under the name `redis-server`, the program has Redis's defaults for the network and the disk. Under the name `redis-cli`, it is
+//! `larder cli`. Each error is one line with the place, the cause and the cure.
+//!
+//! - [`flags`]: the flags of the server, as redis-server reads them
+//! - [`redis_conf`]: reads and converts a `redis.conf`
+//! - [`startup`]: from the file, the environment and the flags to the configuration
+//! - [`args`]: the subcommands and their flags
+//! - [`help`]: the help, the completions and the manual page
+//! - [`target`]: the server of a subcommand
+//! - [`console`]: `larder cli`
+//! - [`cluster`](mod@cluster): `larder cluster`
+//! - [`watch`]: the subcommands that show the overview
+//! - [`probe`](mod@probe): `larder ping` and `larder healthcheck`
+//! - [`transfer`]: `larder import`, `larder export` and `larder upgrade`
+//! - [`health`]: the lines and the exit code of a verdict
+//! - [`json`], [`table`]: output as JSON, and as a table of text
+//! - [`output`]: writes to the standard output and error, without the control characters in a server's texts
+//! - [`signals`]: Ctrl-C for subcommands that have to clean up
+//! - [`logging`]: the log of this process
+
+pub mod args;
+pub mod cluster;
+pub mod console;
+pub mod flags;
+pub mod health;
+pub mod help;
+pub mod json;
+pub mod logging;
+pub mod output;
+pub mod probe;
+pub mod redis_conf;
+pub mod signals;
+pub mod startup;
+pub mod table;
+pub mod target;
+pub mod transfer;
+pub mod watch;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, bail};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, FromArgMatches, Subcommand};
+
+use crate::args::{ClusterWord, ServerFlags, Task};
+use crate::cluster::ClusterCommand;
+use crate::cluster::demo::DemoArgs;
+use crate::console::{Console, Manner};
+use crate::probe::Probe;
+use crate::redis_conf::Imported;
+use crate::startup::Sources;
+use crate::target::Defaults;
+use crate::transfer::Transfer;
+use crate::watch::events::EventsArgs;
+use crate::watch::top::TopArgs;
+use larder_client::endpoint::ServerTarget;
+use larder_config::environment::Environment;
+use larder_config::file;
+use larder_config::params::Config;
+use larder_config::redis::{Dialect, is_server_program, product_of};
+use larder_config::store::ConfigStore;
+use larder_persistence::redis::append_only;
+
+/// The variables from which redis-cli and valkey-cli take their password.
+const PASSWORD_VARIABLES: [&str; 2] = ["REDISCLI_AUTH", "VALKEYCLI_AUTH"];
+/// A word with at most this many edits from a subcommand is taken for a typing mistake.
+const TYPING_MISTAKES_MAX: usize = 2;
+
+/// The action that the command line selects.
+#[derive(Debug)]
+pub enum Invocation {
+    Serve(ConfigStore),
+    /// Prints the text and exits.
+    Print(String),
+    /// Prints a converted configuration file, and its notes on the standard error.
+    Import(Imported),
+    /// Runs `larder cli`.
+    Console(Console),
+    Probe(Probe),
+    /// Runs `larder status`.
+    Status {
+        target: ServerTarget,
+        json: bool,
+    },
+    /// Runs `larder top`.
+    Top(ServerTarget, TopArgs),
+    /// Runs `larder advise`.
+    Advise {
+        target: ServerTarget,
+        json: bool,
+    },
+    /// Runs `larder events`.
+    Events(ServerTarget, EventsArgs),
+    /// Runs `larder cluster demo`.
+    Demo(DemoArgs),
+    /// Runs another `larder cluster` subcommand.
+    Cluster(ClusterCommand),
+    /// Runs `larder import`, `export` or `upgrade` on this server.
+    Transfer(ServerTarget, Transfer),
+}
+
+/// Parses the command line, which starts with the program's name, and the environment. The error has one line for
+/// each mistake.
+pub fn parse(
+    arguments: impl Iterator<Item = OsString>,
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> anyhow::Result<Invocation> {
+    let mut words: Vec<OsString> = arguments.collect();
+    // The command in a compose file for Redis's image begins with the program.
+    if words.get(1).is_some_and(|word| is_server_program(word) || client_program(word).is_some()) {
+        words.remove(0);
+    }
+    let Some((program, words)) = words.split_first() else { bail!("the program has no name") };
+    let mut defaults = defaults(variables)?;
+    if let Some(name) = client_program(program) {
+        // The original does not read the server's variables for the password.
+        defaults.environment.passwords = Default::default();
+        // Without a host behind it, `-h` asks for help.
+        let words = if words == ["-h"] { vec!["--help".into()] } else { words.to_vec() };
+        return subcommand(&[vec!["cli".into()], words].concat(), &defaults, Manner::RedisCli(name));
+    }
+    let first = words.first().and_then(|word| word.to_str());
+    if first.is_some_and(|word| word == "help" || Task::has_subcommand(word) || word == "info") {
+        return subcommand(words, &defaults, Manner::Larder);
+    }
+    let mut texts = Vec::new();
+    for (number, word) in (1..).zip(words) {
+        texts
+            .push(word.to_str().with_context(|| format!("argument {number} is not valid UTF-8"))?.to_owned());
+    }
+    let product = product_of(program);
+    defaults.environment.dialect = if product.is_some() { Dialect::Redis } else { Dialect::Larder };
+    server(&texts, defaults, product)
+}
+
+/// The name of the client that a path stands for.
+fn client_program(word: &OsString) -> Option<&'static str> {
+    let name = Path::new(word).file_name()?;
+    ["redis-cli", "valkey-cli"].into_iter().find(|known| name == *known)
+}
+
+/// The text of an error for the user. If a server has asked for a password, it says how to give one.
+pub fn error_line(error: &anyhow::Error) -> String {
+    let line = format!("{error:#}");
+    if !line.contains("NOAUTH ") {
+        return line;
+    }
+    let line = line.trim_end_matches('.');
+    let variable = PASSWORD_VARIABLES[0];
+    format!("{line}; give the password with -a or in {variable}, or in the URL for the source of an import")
+}
+
+/// Reads the variables of Larder and of redis-cli. Others need not be valid UTF-8.
+fn defaults(variables: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Result<Defaults> {
+    let mut ours = Vec::new();
+    let mut password = None;
+    for (name, value) in variables {
+        let Some(name) = name.to_str() else { continue };
+        if PASSWORD_VARIABLES.contains(&name) && (password.is_none() || !value.is_empty()) {
+            password = Some(value.to_string_lossy().into_owned());
+        } else if Environment::knows(name) {
+            let value = value.into_string().map_err(|_| anyhow!("{name}: not valid UTF-8"))?;
+            ours.push((name.to_owned(), value));
+        }
+    }
+    Ok(Defaults { environment: Environment::read(ours.into_iter()), password })
+}
+
+/// Parses the words with clap. If they ask for the help or the version, the inner error has that text.
+fn read(words: impl IntoIterator<Item = OsString>, hint: &str) -> anyhow::Result<Result<ArgMatches, String>> {
+    let error = match help::command().try_get_matches_from(std::iter::once("larder".into()).chain(words)) {
+        Ok(matches) => return Ok(Ok(matches)),
+        Err(error) => error,
+    };
+    let message = error.to_string();
+    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
+        return Ok(Err(message));
+    }
+    let lines = message.lines().map(str::trim);
+    let lines =
+        lines.take_while(|line| !line.starts_with("Usage:") && !line.starts_with("For more information"));
+    let kept: Vec<&str> =
+        lines.filter(|line| !line.is_empty() && !line.starts_with("tip: to pass")).collect();
+    bail!("{}; {hint}", kept.join("; ").trim_start_matches("error: ").replace(":; ", ": "))
+}
+
+fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow::Result<Invocation> {
+    let hint = format!("see `larder help {}`", words[0].to_string_lossy()).replace("help help", "help");
+    let explain = |error| console::args::missing_mode(words).unwrap_or(error);
+    let matches = match read(words.to_vec(), &hint).map_err(explain)? {
+        Ok(matches) => matches,
+        Err(text) => return Ok(Invocation::Print(text)),
+    };
+    let target_of = |flags: &ServerFlags| anyhow::Ok(defaults.target(flags)?.0);
+    Ok(match Task::from_arg_matches(&matches)? {
+        Task::Cli(args) if args.version => Invocation::Print(manner.version(defaults)?),
+        Task::Cli(mut args) => {
+            args.apply_url(matches.subcommand().map_or(&matches, |(_, own)| own))?;
+            Invocation::Console(Console::new(args, manner, defaults)?)
+        }
+        Task::Ping(args) => Invocation::Probe(Probe { health: None, ..defaults.healthcheck(&args)? }),
+        Task::Healthcheck(args) => Invocation::Probe(defaults.healthcheck(&args)?),
+        Task::Status { server, json } => Invocation::Status { target: target_of(&server)?, json },
+        Task::Top { top, server } => Invocation::Top(target_of(&server)?, top),
+        Task::Advise { server, json } => Invocation::Advise { target: target_of(&server)?, json },
+        Task::Events { events, server } => Invocation::Events(target_of(&server)?, events),
+        Task::Cluster(ClusterWord::Demo(args)) => Invocation::Demo(args),
+        Task::Cluster(ClusterWord::Task(task)) => {
+            Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task: *task })
+        }
+        Task::Import { import, server } => {
+            let (target, config) = defaults.target(&server)?;
+            Invocation::Transfer(target, Transfer::import(&import, &config)?)
+        }
+        Task::Export { export, server } => {
+            Invocation::Transfer(target_of(&server)?, Transfer::Export(export))
+        }
+        Task::Upgrade { force, server } => {
+            Invocation::Transfer(target_of(&server)?, Transfer::Upgrade { force })
+        }
+        Task::Completions { shell } => Invocation::Print(help::completions(shell)),
+        Task::Man => Invocation::Print(help::manual()?),
+        Task::Version => Invocation::Print(help::command().render_version()),
+    })
+}
+
+/// `product` is Redis or Valkey if the program has the name of its server.
+fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> anyhow::Result<Invocation> {
+    if let Some(first) = words.first() {
+        check_first_word(first)?;
+    }
+    let flags = flags::divide(words)?;
+    let is_version = |word: &String| product.is_some() && ["--version", "-v", "-V"].contains(&word.as_str());
+    let asks_for_version = flags.for_clap.iter().any(is_version);
+    let own_words = flags.for_clap.into_iter().filter(|word| !is_version(word)).map(OsString::from);
+    let matches = match read(own_words, "`larder --help-all` lists all flags")? {
+        Ok(matches) => matches,
+        Err(text) => return Ok(Invocation::Print(text)),
+    };
+    if let Some((name, _)) = matches.subcommand() {
+        bail!("{name}: a command must be the first word, as in `larder {name} -p 6379`");
+    }
+    if matches.get_flag("print-parameters") {
+        return Ok(Invocation::Print(Config::markdown()));
+    }
+    if let Some(path) = matches.get_one::<PathBuf>("check-config") {
+        let mut lines = startup::examine(path)?.notes;
+        lines.push(format!("{}: correct\n", path.display()));
+        return Ok(Invocation::Print(lines.join("\n")));
+    }
+    if let Some(path) = matches.get_one::<PathBuf>("import-config") {
+        return startup::examine(path).map(Invocation::Import);
+    }
+    let file = matches.get_one("config").or(matches.get_one("FILE"));
+    defaults.environment.settings.extend(flags.settings);
+    let sources = Sources::new(file, &defaults.environment);
+    if let Some(product) = product.filter(|_| asks_for_version) {
+        return Ok(Invocation::Print(help::borrowed_version(product, sources.reported_version()?)));
+    }
+    if matches.get_flag("healthcheck") {
+        defaults.environment.file = sources.file.map(|path| path.display().to_string());
+        return subcommand(&["healthcheck".into()], &defaults, Manner::Larder);
+    }
+    let mut startup = sources.configure_server()?;
+    if matches.get_flag("print-config") {
+        return Ok(Invocation::Print(file::render(&startup.config, &startup.overridden)));
+    }
+    if matches.get_flag("print-formats") {
+        // A cluster node asks its next program like this before an upgrade, when a refusal still loses nothing.
+        let config = &startup.config;
+        if config.is_clustered() {
+            let addresses = if config.cluster_bind.is_empty() { &config.bind } else { &config.cluster_bind };
+            config.check_cluster_secret(addresses.iter().map(|address| address.ip))?;
+        }
+        return Ok(Invocation::Print(format!("{}\n", config.format_levels())));
+    }
+    startup.warnings.extend(append_only::check_times(&startup.append_only, &startup.config)?);
+    // The path stays valid if the working directory changes.
+    let path = sources.file.map(|path| std::path::absolute(&path).unwrap_or(path));
+    Ok(Invocation::Serve(ConfigStore::of_startup(startup, path)))
+}
+
+/// Fails if the first word is neither a flag nor a plausible file.
+fn check_first_word(word: &str) -> anyhow::Result<()> {
+    if word == "-" {
+        bail!("the configuration cannot come from the standard input; write it to a file, and name that");
+    }
+    if word.starts_with('-') || Path::new(word).exists() {
+        return Ok(());
+    }
+    // The rest may have a password.
+    if let Some((first, _)) = word.split_once(' ') {
+        bail!(
+            "the first argument, which begins with '{first}', is no file; pass each word as an argument of its own"
+        );
+    }
+    if word.contains(['/', '.']) {
+        return Ok(());
+    }
+    let command = help::command();
+    let names = command.get_subcommands().map(|subcommand| subcommand.get_name());
+    match names.map(|name| (strsim::damerau_levenshtein(word, name), name)).min() {
+        Some((edits, name)) if edits <= TYPING_MISTAKES_MAX => {
+            bail!("unknown command '{word}'; did you mean '{name}'?")
+        }
+        _ => bail!("unknown command or file '{word}'; `larder --help` lists the commands"),
+    }
+}

@@ -1,0 +1,15 @@
+//! A blocking client for other servers, used by the command-line tool and by imports.
+//!
+//! ```text
+//! endpoint    addresses and URLs, and sockets with or without TLS
+//! connection  requests and replies
+//! topology    the primaries of a cluster with their slots
+//! tls         the certificates that a connection presents and accepts
+//! dns         host names
+//! ```
+
+pub mod connection;
+pub mod dns;
+pub mod endpoint;
+mod tls;
+pub mod topology;

@@ -1,0 +1,30 @@
+//! Commands, from the parsed request to the reply. Synchronous, without access to sockets.
+//!
+//! - `core`: command specs, the command table, session state, and the context of handlers.
+//! - `families`: the list of all commands.
+//! - `dispatch`: the path of a request: routing, checks, locks, execution, blocked clients.
+//! - `data`: commands on keys, by data type.
+//! - `cache`: the commands for caches that Redis lacks.
+//! - `transaction`: MULTI, EXEC, WATCH.
+//! - `scripting`: EVAL, SCRIPT, FUNCTION, and the host that runs their commands.
+//! - `pubsub`: PUBLISH, SUBSCRIBE, PUBSUB.
+//! - `acl`: users and their permissions.
+//! - `agreed`, `new_settings`: change and install the settings that all nodes of a cluster share.
+//! - `admin`: commands for connections, statistics, configuration and diagnosis.
+//! - `import_client`: runs commands for a snapshot or a primary, without a socket.
+//! - `cluster`: CLUSTER, and the gateway's plans for commands on several nodes.
+
+pub mod acl;
+pub mod admin;
+pub mod agreed;
+pub mod cache;
+pub mod cluster;
+pub mod core;
+pub mod data;
+pub mod dispatch;
+pub mod families;
+pub mod import_client;
+pub mod new_settings;
+pub mod pubsub;
+pub mod scripting;
+pub mod transaction;

@@ -1,0 +1,11 @@
+//! Requests of commands to the threads of higher crates, and the progress that those threads report.
+//!
+//! - [`persistence`]: snapshots, and replication with Redis
+//! - [`replica_feed`]: messages and WAIT for a Redis that replicates this server
+//! - [`replication`]: progress of the replicas, for replies that wait for them
+//! - [`shutdown_signal`]: requests to shut down
+
+pub mod persistence;
+pub mod replica_feed;
+pub mod replication;
+pub mod shutdown_signal;

@@ -1,0 +1,367 @@
+//! State of snapshots and of replication with Redis. Commands leave their requests here, and background threads their
+//! progress.
+//!
+//! While no snapshot is loaded or saved and the server replicates no other, this costs one load for each batch of
+//! requests. The holder of the lock never locks a shard.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::Hub;
+use crate::clients::{Client, flag};
+use crate::mailboxes::replica_feed::ReplicaFeed;
+use larder_base::lock::{Condvar, Mutex, MutexGuard};
+use larder_base::slot::Slot;
+use larder_config::Config;
+use larder_rdb::version::RdbVersion;
+use larder_store::capture::field_ttls::FieldTtlKeys;
+
+/// Time for which the next attempt expects field TTLs, after one has ended at them. A replica retries each second.
+const FIELD_TTLS_EXPECTED_MS: u64 = 5_000;
+
+/// A condition that commands must check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restriction {
+    /// Some keys are not loaded yet.
+    Loading = 1,
+    /// The server replicates another one.
+    ReadOnly = 2,
+    /// A snapshot is being taken, for which some writes wait.
+    Saving = 4,
+    /// This cluster node has not had a lease yet, so its users may be outdated.
+    Joining = 8,
+    /// An import runs, so clients skip expired keys and do not remove them.
+    Importing = 16,
+    /// The configuration asks for more databases than the server has.
+    MissingDatabases = 32,
+}
+
+/// The state of snapshots and replication; see the module.
+#[derive(Debug, Default)]
+pub struct Persistence {
+    restrictions: AtomicU8,
+    /// While loading: all keys of the slots below this number are in memory.
+    loaded_slots: AtomicU16,
+    status: Mutex<PersistenceStatus>,
+    /// [`Self::notify`] was called since the last wait ended.
+    has_request: Mutex<bool>,
+    requested: Condvar,
+    /// Held during a walk over the keys, of which only one may run.
+    pub walk_turn: Mutex<()>,
+    pub replica_feed: ReplicaFeed,
+    /// Unix ms at which a snapshot or a replication last ended at a field TTL that its RDB version lacks.
+    met_field_ttl_ms: AtomicU64,
+}
+
+/// Requests and progress.
+#[derive(Debug, Default)]
+pub struct PersistenceStatus {
+    pub load: LoadStatus,
+    pub save: SaveStatus,
+    /// Whether a requested shutdown saves the keys, does not save them, or upgrades the program.
+    pub ending: Ending,
+    /// Keys in the snapshot of the shutdown so far; `None` until it begins.
+    pub final_saved_keys: Option<u64>,
+    pub requested_upgrade: Option<UpgradeRequest>,
+    /// The plan for the last requested upgrade, or the reason why it was refused.
+    pub upgrade: Option<Result<String, String>>,
+    /// An upgrade has started this program.
+    pub is_upgraded: bool,
+    /// Clients that get a snapshot over their connection, or are about to.
+    pub receivers: Vec<Arc<SnapshotReceiver>>,
+    /// Unix ms at which a replica last left before it had loaded a snapshot for Redis 7.4.
+    pub unloaded_ms: u64,
+    /// The server that this one replicates.
+    pub primary: Option<Arc<PrimaryLink>>,
+    /// Number of clients with [`flag::IMPORT_SOURCE`].
+    import_sources: usize,
+}
+
+/// The load of a snapshot at the start, while it runs and afterwards.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoadStatus {
+    /// Unix ms.
+    pub started_ms: u64,
+    pub total_bytes: u64,
+    pub loaded_bytes: u64,
+    pub keys: u64,
+    pub expired_keys: u64,
+    /// Keys of unknown types or databases, invalid keys, and those without room.
+    pub skipped_keys: u64,
+    pub damaged_sections: u64,
+}
+
+impl LoadStatus {
+    /// The loaded share of the file, from 0 to 100.
+    pub fn percent(&self) -> f64 {
+        self.loaded_bytes as f64 * 100.0 / self.total_bytes.max(1) as f64
+    }
+
+    /// Seconds until the end, at the speed so far; at least 1.
+    pub fn eta_seconds(&self, now_ms: u64) -> u64 {
+        let left = self.total_bytes.saturating_sub(self.loaded_bytes) as f64 / self.loaded_bytes as f64;
+        let seconds = now_ms.saturating_sub(self.started_ms) as f64 / 1e3 * left;
+        if seconds.is_finite() { (seconds.ceil() as u64).max(1) } else { 1 }
+    }
+}
+
+/// The speed of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SavePace {
+    /// At most `save-max-rate`.
+    Background,
+    /// A client or the shutdown waits for it.
+    Full,
+}
+
+/// Snapshots in `dir`. Times are in Unix ms.
+#[derive(Clone, Debug, Default)]
+pub struct SaveStatus {
+    /// Start and pace of the snapshot that is requested or running.
+    pub running: Option<(u64, SavePace)>,
+    pub saved_keys: u64,
+    pub total_keys: u64,
+    pub successes: u64,
+    pub failures: u64,
+    /// End of the last successful snapshot; 0 if there is none.
+    pub succeeded_ms: u64,
+    /// Start and end of the last attempt.
+    pub last_attempt: Option<(u64, u64)>,
+    /// Reason why the last attempt failed.
+    pub error: Option<String>,
+    /// Number of changes since the server's start that the last snapshot has.
+    pub saved_changes: u64,
+    pub file_bytes: u64,
+    /// CPU time of the last snapshot's longest step, for which it held a shard's lock; 0 after one at full speed.
+    pub longest_step_ns: u64,
+    /// FLUSHALL has run since the last snapshot began.
+    pub is_flushed: bool,
+}
+
+/// The last steps of a shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ending {
+    /// As `save-on-shutdown` says.
+    #[default]
+    Configured,
+    Save,
+    NoSave,
+    /// The program is replaced. The keys go through memory, or else through `dir`.
+    Upgrade {
+        through_memory: bool,
+        is_forced: bool,
+    },
+}
+
+/// A request for an upgrade in place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpgradeRequest {
+    /// It may cost the cluster keys or its quorum.
+    pub is_forced: bool,
+}
+
+/// A client that has sent SYNC or PSYNC.
+#[derive(Debug)]
+pub struct SnapshotReceiver {
+    pub client: Arc<Client>,
+    /// The port on which a replica listens; 0 if unknown.
+    pub port: u16,
+    /// The version of its snapshot, and of the values after it.
+    pub version: RdbVersion,
+    /// Whether it gets the changes after the snapshot.
+    pub is_replica: bool,
+    /// Whether a thread serves it.
+    pub is_served: AtomicBool,
+    /// Whether it has loaded the snapshot.
+    pub is_online: AtomicBool,
+    /// Bytes of changes that it was sent, and that it has acknowledged.
+    pub sent_offset: AtomicU64,
+    pub acked_offset: AtomicU64,
+}
+
+/// The server that REPLICAOF has named.
+#[derive(Debug)]
+pub struct PrimaryLink {
+    pub host: String,
+    pub port: u16,
+    pub progress: ImportProgress,
+}
+
+/// The stage of an import from one server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ImportPhase {
+    #[default]
+    Connecting,
+    Snapshot,
+    Streaming,
+    /// The import has stopped for this reason, and does not try again.
+    Failed(String),
+}
+
+/// Progress of an import from one server, and the requests to end it.
+#[derive(Debug, Default)]
+pub struct ImportProgress {
+    pub phase: Mutex<ImportPhase>,
+    /// Keys of the snapshot that were copied.
+    pub keys: AtomicU64,
+    /// Commands since the snapshot.
+    pub commands: AtomicU64,
+    /// The source's replication offset up to which the target has all changes.
+    pub offset: AtomicU64,
+    /// The import ends when it has reached this offset.
+    pub last_offset: Mutex<Option<u64>>,
+    pub is_cancelled: AtomicBool,
+}
+
+impl Hub {
+    /// Sets whether a client repeats the commands of another server.
+    ///
+    /// These commands arrive late, and may still prolong or read a key that has expired here. So the server removes no
+    /// expired key or hash field while it has such a client. The source sends the removals, as to any replica.
+    pub fn set_import_source(&self, client: &Client, is_on: bool) {
+        if client.has(flag::IMPORT_SOURCE) == is_on {
+            return;
+        }
+        client.set(flag::IMPORT_SOURCE, is_on);
+        let mut status = self.persistence.status();
+        status.import_sources = if is_on { status.import_sources + 1 } else { status.import_sources - 1 };
+        self.persistence.set(Restriction::Importing, status.import_sources > 0);
+        self.keyspace.set_keeps_expired(status.import_sources > 0);
+    }
+}
+
+impl Persistence {
+    /// The reason why the replication of a primary has stopped for good, if it has.
+    pub fn replication_failure(&self) -> Option<String> {
+        let primary = self.status().primary.clone()?;
+        let ImportPhase::Failed(why) = primary.progress.phase.lock().clone() else { return None };
+        Some(format!("the replication of {} has stopped: {why}", primary.host))
+    }
+
+    /// Whether commands must check a [`Restriction`].
+    #[inline]
+    pub fn is_restricted(&self) -> bool {
+        self.restrictions.load(Ordering::Acquire) != 0
+    }
+
+    pub fn has(&self, restriction: Restriction) -> bool {
+        self.restrictions.load(Ordering::Acquire) & restriction as u8 != 0
+    }
+
+    /// Begins or ends a restriction. Workers notice it with their next batch of requests.
+    pub fn set(&self, restriction: Restriction, is_on: bool) {
+        match is_on {
+            true => self.restrictions.fetch_or(restriction as u8, Ordering::AcqRel),
+            false => self.restrictions.fetch_and(!(restriction as u8), Ordering::AcqRel),
+        };
+    }
+
+    /// Begins a load of this many bytes; 0 if the size is unknown.
+    pub fn begin_load(&self, total_bytes: u64, now_ms: u64) {
+        self.status().load = LoadStatus { started_ms: now_ms, total_bytes, ..LoadStatus::default() };
+        self.set_loaded_slots(0);
+        self.set(Restriction::Loading, true);
+    }
+
+    /// Records that all keys of the slots below this number are in memory.
+    pub fn set_loaded_slots(&self, slots: u16) {
+        self.loaded_slots.store(slots, Ordering::Release);
+    }
+
+    /// While loading: whether all keys of a slot are in memory.
+    pub fn is_loaded(&self, slot: Slot) -> bool {
+        slot.number() < self.loaded_slots.load(Ordering::Acquire)
+    }
+
+    /// The progress of a load in words; `None` if none runs.
+    pub fn load_progress(&self, now_ms: u64) -> Option<String> {
+        let load = self.has(Restriction::Loading).then(|| self.status().load)?;
+        Some(match load.total_bytes {
+            0 => "loading the snapshot of the primary".to_owned(),
+            _ => format!(
+                "loading the snapshot: {:.0} %, about {} s left",
+                load.percent(),
+                load.eta_seconds(now_ms)
+            ),
+        })
+    }
+
+    /// The RDB version for an unknown reader: the lowest of Redis that holds these keys.
+    pub fn lowest_version(&self, keys: &FieldTtlKeys, now_ms: u64) -> RdbVersion {
+        // Short TTLs come and go. They must not end one attempt after the other.
+        let has_met = now_ms < self.met_field_ttl_ms.load(Ordering::Relaxed) + FIELD_TTLS_EXPECTED_MS;
+        if keys.is_empty() && !has_met { RdbVersion::Redis70 } else { RdbVersion::Redis74 }
+    }
+
+    /// Checks that a reader of this version can be sent these keys.
+    ///
+    /// # Errors
+    /// One that names the keys, of the kind [`io::ErrorKind::Interrupted`]: [`Self::lowest_version`] now holds them.
+    pub fn check_version(
+        &self,
+        version: RdbVersion,
+        keys: &FieldTtlKeys,
+        config: &Config,
+        now_ms: u64,
+    ) -> io::Result<()> {
+        if keys.is_empty() || version.has_field_ttls() {
+            return Ok(());
+        }
+        self.met_field_ttl_ms.store(now_ms, Ordering::Relaxed);
+        let keys = keys.for_log(config.hide_user_data_from_log);
+        let reason = format!("{keys} now, which needs a snapshot in a later RDB version");
+        Err(io::Error::new(io::ErrorKind::Interrupted, reason))
+    }
+
+    /// Locks the status. After a request, call [`Self::notify`].
+    pub fn status(&self) -> MutexGuard<'_, PersistenceStatus> {
+        self.status.lock()
+    }
+
+    /// Wakes the thread that starts the requested work.
+    pub fn notify(&self) {
+        *self.has_request.lock() = true;
+        self.requested.notify_all();
+    }
+
+    /// Waits for [`Self::notify`], at most for `limit`.
+    pub fn wait_for_request(&self, limit: Duration) {
+        let mut has_request = self.has_request.lock();
+        self.requested.wait_while_for(&mut has_request, |has_request| !*has_request, limit);
+        *has_request = false;
+    }
+
+    /// Requests a snapshot in `dir`. Returns the number of attempts at its end, or `None` if one is running.
+    pub fn request_save(&self, pace: SavePace, now_ms: u64) -> Option<u64> {
+        let save = &mut self.status().save;
+        if save.running.is_some() {
+            return None;
+        }
+        save.running = Some((now_ms, pace));
+        save.saved_keys = 0;
+        self.notify();
+        Some(save.successes + save.failures + 1)
+    }
+
+    /// Requests an upgrade in place. [`PersistenceStatus::upgrade`] will have the result of its checks.
+    pub fn request_upgrade(&self, request: UpgradeRequest) {
+        let mut status = self.status();
+        status.requested_upgrade = Some(request);
+        status.upgrade = None;
+        self.notify();
+    }
+
+    /// Begins to replicate the server at this host and port, or ends the replication.
+    pub fn set_primary(&self, address: Option<(String, u16)>) {
+        let link = address
+            .map(|(host, port)| Arc::new(PrimaryLink { host, port, progress: ImportProgress::default() }));
+        let mut status = self.status();
+        self.set(Restriction::ReadOnly, link.is_some());
+        if let Some(earlier) = std::mem::replace(&mut status.primary, link) {
+            earlier.progress.is_cancelled.store(true, Ordering::Release);
+        }
+        self.notify();
+    }
+}

@@ -1,0 +1,477 @@
+//! Progress of the replicas, by which replies to writes wait until the replicas have the writes.
+//!
+//! Each shard numbers the blocks of its replication log, and a replica acknowledges them in order. The replicas of
+//! a slot that count are those in sync, and new ones before this node proposes them as in sync (R7 in
+//! `cluster/README.md`).
+//!
+//! A *detached* copy is in sync, but gets no changes, as that of a stopped member. The first write to its slot *misses*
+//! it, and replies in that slot then wait until the slot table no longer lists it (R6).
+//!
+//! While no node replicates slots of this one, this costs one relaxed load for each command.
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use ahash::RandomState;
+use smallvec::SmallVec;
+use tokio::sync::Notify;
+
+use crate::clients::{Client, signal};
+use larder_base::lock::{Mutex, MutexGuard, RwLock};
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
+use larder_store::key::ShardMap;
+use larder_store::keyspace::Keyspace;
+
+/// Shorter lists of writes may have several for one slot, because sorting costs more than it saves.
+pub const DEDUPLICATED_WRITES_MIN: usize = 512;
+
+/// Position of a write in the replication log of its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WritePosition {
+    /// `None` if the write changed all slots of the shard.
+    pub slot: Option<Slot>,
+    pub shard: u8,
+    /// Number of the block that has the write.
+    pub block: u64,
+}
+
+/// Replication state that all connections share.
+#[derive(Debug)]
+pub struct Replication {
+    is_active: AtomicBool,
+    is_lagging: AtomicBool,
+    /// Whether `shortage` has any entry.
+    lacks_room: AtomicBool,
+    shortage: RwLock<Shortage>,
+    failovers: AtomicU32,
+    shard_map: ShardMap,
+    shards: Box<[Mutex<ShardProgress>]>,
+    flush_requests: Notify,
+    /// Slots with a detached copy.
+    detached: SharedSlotSet,
+    has_missed: Notify,
+}
+
+/// The replicas that have no memory for this node's writes.
+#[derive(Debug, Default)]
+struct Shortage {
+    /// Nodes that would drop their copies if these grew further.
+    full_nodes: Vec<NodeId>,
+    /// Slots whose new replicas have had no room for a copy.
+    uncopied: SlotSet,
+}
+
+/// The replicas of some slots. Few sets are in use, so the check of a write stays within the processor's cache.
+#[derive(Debug, Default)]
+struct ReplicaSet {
+    nodes: SmallVec<[NodeId; 1]>,
+    /// Number of slots with these replicas. A set without slots is free.
+    slots: usize,
+    /// The last block that all nodes have applied.
+    applied: Option<u64>,
+}
+
+/// Progress of all replicas in one shard.
+#[derive(Debug)]
+struct ShardProgress {
+    /// For each node the last block that it has applied.
+    applied: HashMap<NodeId, u64, RandomState>,
+    /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is looked up here, so
+    /// it is a list indexed by `LocalSlot`. The list is empty until a slot has a replica.
+    set_of_slot: Vec<Option<u16>>,
+    shard_map: ShardMap,
+    sets: Vec<ReplicaSet>,
+    /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.
+    departed: HashMap<Slot, u8, RandomState>,
+    /// Slots in which a write has missed a detached copy.
+    missed: HashSet<Slot, RandomState>,
+    /// Clients that wait for a write, by id.
+    waiting: HashMap<u64, (WritePosition, Arc<Client>), RandomState>,
+}
+
+impl Replication {
+    /// The state of a node without replicas.
+    pub fn new(shard_map: &ShardMap) -> Self {
+        let progress = |shard| ShardProgress {
+            applied: HashMap::default(),
+            set_of_slot: Vec::new(),
+            shard_map: shard_map.of_shard(shard),
+            sets: Vec::new(),
+            departed: HashMap::default(),
+            missed: HashSet::default(),
+            waiting: HashMap::default(),
+        };
+        Self {
+            is_active: AtomicBool::new(false),
+            is_lagging: AtomicBool::new(false),
+            lacks_room: AtomicBool::new(false),
+            shortage: RwLock::default(),
+            failovers: AtomicU32::new(0),
+            shard_map: shard_map.clone(),
+            shards: (0..shard_map.shards()).map(|shard| Mutex::new(progress(shard))).collect(),
+            flush_requests: Notify::new(),
+            detached: SharedSlotSet::default(),
+            has_missed: Notify::new(),
+        }
+    }
+
+    /// Whether other nodes replicate slots of this node.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the slots of this node have replicas, or should have some. Set it before the first replica counts.
+    /// It stays set while a copy is detached.
+    pub fn set_active(&self, is_active: bool) {
+        self.is_active.store(is_active || !self.detached.load().is_empty(), Ordering::Relaxed);
+    }
+
+    /// Whether a replica that counts is so far behind that plain writes wait for their replicas, too.
+    #[inline]
+    pub fn is_lagging(&self) -> bool {
+        self.is_lagging.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::is_lagging`].
+    pub fn set_lagging(&self, is_lagging: bool) {
+        // Each command reads this cache line, so it is written only for a change.
+        if self.is_lagging() != is_lagging {
+            self.is_lagging.store(is_lagging, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether [`Self::has_room`] may be false for some slot.
+    #[inline]
+    pub fn lacks_room(&self) -> bool {
+        self.lacks_room.load(Ordering::Relaxed)
+    }
+
+    /// Whether one of the in-sync `replicas` of a slot has room for more. Without any, it is whether a new one may have.
+    pub fn has_room(&self, slot: Slot, replicas: impl Iterator<Item = NodeId>) -> bool {
+        let shortage = self.shortage.read();
+        let has_room = replicas.map(|node| !shortage.full_nodes.contains(&node)).max();
+        has_room.unwrap_or(!shortage.uncopied.contains(slot))
+    }
+
+    /// Whether a replica has reported that it is full.
+    pub fn is_full(&self, node: NodeId) -> bool {
+        self.lacks_room() && self.shortage.read().full_nodes.contains(&node)
+    }
+
+    /// Sets [`Self::is_full`].
+    pub fn set_full(&self, node: NodeId, is_full: bool) {
+        if self.is_full(node) != is_full {
+            self.change_shortage(|shortage| {
+                shortage.full_nodes.retain(|other| *other != node);
+                shortage.full_nodes.extend(is_full.then_some(node));
+            });
+        }
+    }
+
+    /// Records that the new replicas of the `refused` slots have no room. Slots stay in that state as long as they are
+    /// `awaiting` a replica, so that an attempt at another node does not admit writes before it has succeeded.
+    pub fn set_uncopied(&self, refused: &SlotSet, awaiting: &SlotSet) {
+        if self.lacks_room() || !refused.is_empty() {
+            self.change_shortage(|shortage| {
+                shortage.uncopied = shortage.uncopied.union(refused).intersection(awaiting)
+            });
+        }
+    }
+
+    fn change_shortage(&self, change: impl FnOnce(&mut Shortage)) {
+        let mut shortage = self.shortage.write();
+        change(&mut shortage);
+        self.lacks_room
+            .store(!shortage.full_nodes.is_empty() || !shortage.uncopied.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Forgets the progress of a node that is no replica any more.
+    pub fn forget(&self, node: NodeId) {
+        self.set_full(node, false);
+        for shard in &self.shards {
+            let mut progress = shard.lock();
+            progress.applied.remove(&node);
+            progress.update_sets();
+        }
+    }
+
+    /// Sets the replicas of a slot that count. Replies to its writes wait for all of them.
+    pub fn set_replicas(&self, slot: Slot, nodes: &[NodeId]) {
+        let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
+        let has_fewer =
+            progress.replicas(slot).is_some_and(|set| set.nodes.iter().any(|node| !nodes.contains(node)));
+        progress.set_replicas(slot, nodes);
+        if has_fewer {
+            progress.wake_ready();
+        }
+    }
+
+    /// Sets the slots with a detached copy, and releases the replies that wait in others.
+    pub fn set_detached(&self, slots: &SlotSet) {
+        if self.detached.load() == *slots {
+            return;
+        }
+        self.detached.store(slots);
+        self.set_active(self.is_active());
+        for shard in &self.shards {
+            let mut progress = shard.lock();
+            progress.missed.retain(|slot| slots.contains(*slot));
+            progress.wake_ready();
+        }
+    }
+
+    /// Records a write command on a slot. Returns whether it has missed a detached copy. Expiry and eviction miss none,
+    /// but a command that changes nothing does: it may delete a key that only the copy still has.
+    #[inline]
+    pub fn note_write(&self, slot: Slot) -> bool {
+        self.detached.contains(slot) && self.note_missed(slot)
+    }
+
+    /// Records that a write to a slot has not reached its detached copy. Returns false if there is no such copy any more.
+    #[cold]
+    fn note_missed(&self, slot: Slot) -> bool {
+        let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
+        // The copy may have left since the first check, and then no call would release the slot.
+        let is_detached = self.detached.contains(slot);
+        if is_detached && progress.missed.insert(slot) {
+            self.has_missed.notify_one();
+        }
+        is_detached
+    }
+
+    /// As [`Self::note_write`], for all slots that `is_written` accepts.
+    pub fn note_writes(&self, is_written: impl Fn(Slot) -> bool) {
+        for slot in self.detached.load().iter().filter(|slot| is_written(*slot)) {
+            self.note_missed(slot);
+        }
+    }
+
+    /// The position for which a write to all slots of a shard waits. `block` is that of the shard's log, if it has one.
+    pub fn position_of_shard(&self, shard: usize, block: Option<u64>) -> Option<WritePosition> {
+        let block = block.or_else(|| (!self.shards[shard].lock().missed.is_empty()).then_some(0))?;
+        Some(WritePosition { slot: None, shard: shard as u8, block })
+    }
+
+    /// The slots in which a write has missed a detached copy.
+    pub fn missed(&self) -> SlotSet {
+        let mut missed = SlotSet::default();
+        for shard in &self.shards {
+            for slot in &shard.lock().missed {
+                missed.insert(*slot);
+            }
+        }
+        missed
+    }
+
+    /// Waits until a slot is added to [`Self::missed`]. For one task.
+    pub async fn wait_for_missed(&self) {
+        self.has_missed.notified().await;
+    }
+
+    /// Those of the slots with a change that a replica that counts, or a detached copy, may lack.
+    pub fn unreplicated(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
+        let is_unreplicated = |slot: &Slot| {
+            let shard = self.shard_map.shard_of(*slot);
+            let block = keyspace.lock(shard).last_logged_change(self.shard_map.slot_in_shard(*slot));
+            let at = block.map(|block| WritePosition { slot: Some(*slot), shard: shard as u8, block });
+            let progress = self.shards[shard].lock();
+            at.map_or(progress.missed.contains(slot), |at| !progress.is_applied(at))
+        };
+        slots.iter().filter(is_unreplicated).collect()
+    }
+
+    /// Records that a slot has a new epoch, at this node or another. Call it before its replicas change.
+    pub fn record_new_owner(&self, slot: Slot) {
+        let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
+        match progress.replicas(slot).map(|set| set.nodes.len()) {
+            Some(replicas) => progress.departed.insert(slot, replicas as u8),
+            None => progress.departed.remove(&slot),
+        };
+    }
+
+    /// Records that a node has applied all blocks of a shard up to this one, as far as they have changes for it.
+    pub fn record_applied(&self, node: NodeId, shard: u8, block: u64) {
+        let Some(shard) = self.shards.get(usize::from(shard)) else { return };
+        let mut progress = shard.lock();
+        if !progress.has_block(&node, block) {
+            progress.applied.insert(node, block);
+            progress.update_sets();
+            progress.wake_ready();
+        }
+    }
+
+    /// Signals [`signal::RESUME`] to the client as soon as all replicas have a write. A client waits for one write
+    /// of each shard at a time.
+    pub fn wake_when_applied(&self, at: WritePosition, client: &Arc<Client>) {
+        let mut progress = self.progress_at(at);
+        if progress.is_applied(at) {
+            client.signal(signal::RESUME);
+        } else {
+            progress.waiting.insert(client.id, (at, Arc::clone(client)));
+            self.flush_requests.notify_one();
+        }
+    }
+
+    /// Removes the writes that all replicas have. A long list keeps only the last write of each slot. Returns the
+    /// removed write that the fewest replicas have.
+    pub fn drop_applied(&self, writes: &mut Vec<WritePosition>) -> Option<WritePosition> {
+        writes.sort_unstable_by_key(|at| at.shard);
+        let mut locked = None;
+        let mut rarest = None;
+        writes.retain(|&at| {
+            drop(locked.take_if(|(shard, _)| *shard != at.shard));
+            let (_, progress) = locked.get_or_insert_with(|| (at.shard, self.progress_at(at)));
+            if !progress.is_applied(at) {
+                return true;
+            }
+            let copies = progress.copies(at);
+            if rarest.is_none_or(|(fewest, _)| copies < fewest) {
+                rarest = Some((copies, at));
+            }
+            false
+        });
+        drop(locked);
+        if writes.len() >= DEDUPLICATED_WRITES_MIN {
+            writes.sort_unstable_by_key(|at| (at.shard, at.slot, Reverse(at.block)));
+            writes.dedup_by_key(|at| (at.shard, at.slot));
+        }
+        rarest.map(|(_, at)| at)
+    }
+
+    /// Number of replicas that have a write.
+    pub fn copies(&self, at: WritePosition) -> usize {
+        self.progress_at(at).copies(at)
+    }
+
+    /// Number of nodes that replicate slots of this node.
+    pub fn nodes(&self) -> usize {
+        let mut nodes: HashSet<NodeId> = HashSet::new();
+        for shard in &self.shards {
+            nodes.extend(shard.lock().used_sets().flat_map(|set| &set.nodes));
+        }
+        nodes.len()
+    }
+
+    /// Notified when a reply starts to wait, so that the changes are sent at once. For one task.
+    pub fn flush_requests(&self) -> &Notify {
+        &self.flush_requests
+    }
+
+    /// Number of times that this process lost slots without a hand-over. Another node may then have served them
+    /// without the writes that were not acknowledged before.
+    #[inline]
+    pub fn failovers(&self) -> u32 {
+        self.failovers.load(Ordering::Acquire)
+    }
+
+    /// Records that this process has lost slots without a hand-over. No command may run in them any more. Clients
+    /// that wait for replicas are disconnected, because the fate of their writes is unknown.
+    pub fn record_failover(&self) {
+        self.failovers.fetch_add(1, Ordering::AcqRel);
+        self.wake_all();
+    }
+
+    /// Signals [`signal::RESUME`] to all clients that wait for replicas. Without a lease they are disconnected
+    /// then, because this node may be cut off from its replicas for long.
+    pub fn wake_all(&self) {
+        for shard in &self.shards {
+            for (_, (_, client)) in shard.lock().waiting.drain() {
+                client.signal(signal::RESUME);
+            }
+        }
+    }
+
+    fn progress_at(&self, at: WritePosition) -> MutexGuard<'_, ShardProgress> {
+        self.shards[usize::from(at.shard)].lock()
+    }
+}
+
+impl ShardProgress {
+    fn replicas(&self, slot: Slot) -> Option<&ReplicaSet> {
+        let index = (*self.set_of_slot.get(self.shard_map.slot_in_shard(slot).index())?)?;
+        self.sets.get(usize::from(index))
+    }
+
+    fn used_sets(&self) -> impl Iterator<Item = &ReplicaSet> {
+        self.sets.iter().filter(|set| set.slots > 0)
+    }
+
+    fn set_replicas(&mut self, slot: Slot, nodes: &[NodeId]) {
+        let number = self.shard_map.slot_in_shard(slot).index();
+        if let Some(index) = self.set_of_slot.get_mut(number).and_then(Option::take) {
+            self.sets[usize::from(index)].slots -= 1;
+        }
+        if nodes.is_empty() {
+            return;
+        }
+        let index =
+            self.sets.iter().position(|set| *set.nodes == *nodes).unwrap_or_else(|| self.add_set(nodes));
+        self.sets[index].slots += 1;
+        self.set_of_slot.resize(self.shard_map.slots_per_shard(), None);
+        self.set_of_slot[number] = Some(index as u16);
+    }
+
+    /// Returns the index of a new set. It replaces a free one, so there are never more sets than slots.
+    fn add_set(&mut self, nodes: &[NodeId]) -> usize {
+        let index = self.sets.iter().position(|set| set.slots == 0).unwrap_or(self.sets.len());
+        if index == self.sets.len() {
+            self.sets.push(ReplicaSet::default());
+        }
+        self.sets[index].nodes = SmallVec::from_slice(nodes);
+        self.update_sets();
+        index
+    }
+
+    fn update_sets(&mut self) {
+        for set in &mut self.sets {
+            set.applied = set.nodes.iter().map(|node| self.applied.get(node).copied()).min().flatten();
+        }
+    }
+
+    fn has_block(&self, node: &NodeId, block: u64) -> bool {
+        self.applied.get(node).is_some_and(|applied| *applied >= block)
+    }
+
+    fn is_applied(&self, at: WritePosition) -> bool {
+        let have_write = |set: &ReplicaSet| set.applied >= Some(at.block);
+        match at.slot {
+            Some(slot) => self.replicas(slot).is_none_or(have_write) && !self.missed.contains(&slot),
+            None => self.used_sets().all(have_write) && self.missed.is_empty(),
+        }
+    }
+
+    fn copies(&self, at: WritePosition) -> usize {
+        let count = |set: &ReplicaSet| {
+            if set.applied >= Some(at.block) {
+                set.nodes.len()
+            } else {
+                set.nodes.iter().filter(|node| self.has_block(node, at.block)).count()
+            }
+        };
+        match at.slot {
+            Some(slot) => match self.replicas(slot) {
+                Some(set) => count(set),
+                None => self.departed.get(&slot).copied().map_or(0, usize::from),
+            },
+            None => self.used_sets().map(count).min().unwrap_or(0),
+        }
+    }
+
+    /// Wakes the clients whose writes are applied.
+    fn wake_ready(&mut self) {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|_, (at, client)| {
+            let is_applied = self.is_applied(*at);
+            if is_applied {
+                client.signal(signal::RESUME);
+            }
+            !is_applied
+        });
+        self.waiting = waiting;
+    }
+}

@@ -1,0 +1,152 @@
+//! Shutdown signal: a command, a signal or an error requests a shutdown, and the tasks that perform it wait here.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use tokio::sync::Notify;
+
+use larder_base::lock::Mutex;
+
+/// Mode of a shutdown. Later variants are faster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ShutdownMode {
+    /// Finishes the current requests, within `shutdown-timeout`.
+    Graceful,
+    /// Closes all connections immediately.
+    Immediate,
+}
+
+/// Levels of the signal, which only an abort lowers.
+const NONE: u8 = 0;
+const GRACEFUL: u8 = 1;
+const IRREVOCABLE: u8 = 2;
+const IMMEDIATE: u8 = 3;
+
+/// The requested shutdown, if any.
+#[derive(Debug, Default)]
+pub struct ShutdownSignal {
+    level: AtomicU8,
+    /// Source of the request, for the log.
+    source: Mutex<String>,
+    /// See [`Self::fail`].
+    failure: Mutex<Option<String>>,
+    changed: Notify,
+}
+
+impl ShutdownSignal {
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Requests a shutdown. A repeated request can only make it faster. `source` is for the log: a signal, a
+    /// client or an error.
+    pub fn request(&self, mode: ShutdownMode, source: impl Into<String>) {
+        if self.requested().is_none() {
+            *self.source.lock() = source.into();
+        }
+        let level = match mode {
+            ShutdownMode::Graceful => GRACEFUL,
+            ShutdownMode::Immediate => IMMEDIATE,
+        };
+        self.level.fetch_max(level, Ordering::AcqRel);
+        self.changed.notify_waiters();
+    }
+
+    /// Requests an immediate shutdown, after which the process exits with this error.
+    pub fn fail(&self, reason: String) {
+        *self.failure.lock() = Some(reason);
+        self.request(ShutdownMode::Immediate, "error");
+    }
+
+    /// The reason given to [`Self::fail`].
+    pub fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
+    /// Aborts a graceful shutdown. False if none is requested, or if it can no longer be aborted.
+    pub fn abort(&self) -> bool {
+        let aborted =
+            self.level.compare_exchange(GRACEFUL, NONE, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+        self.changed.notify_waiters();
+        aborted
+    }
+
+    /// Makes the shutdown irrevocable, without making it faster. False if it was aborted before.
+    pub fn forbid_abort(&self) -> bool {
+        self.raise(IRREVOCABLE)
+    }
+
+    /// Makes the shutdown irrevocable and immediate. False if it was aborted before.
+    pub fn commit(&self) -> bool {
+        self.raise(IMMEDIATE)
+    }
+
+    fn raise(&self, least: u8) -> bool {
+        let raise = |level: u8| (level != NONE).then_some(level.max(least));
+        let is_requested = self.level.fetch_update(Ordering::AcqRel, Ordering::Acquire, raise).is_ok();
+        self.changed.notify_waiters();
+        is_requested
+    }
+
+    /// The mode of the requested shutdown.
+    pub fn requested(&self) -> Option<ShutdownMode> {
+        match self.level.load(Ordering::Acquire) {
+            NONE => None,
+            GRACEFUL | IRREVOCABLE => Some(ShutdownMode::Graceful),
+            _ => Some(ShutdownMode::Immediate),
+        }
+    }
+
+    /// The source of the last request.
+    pub fn source(&self) -> String {
+        self.source.lock().clone()
+    }
+
+    /// Waits for a request that is at least as fast as `least`.
+    pub async fn wait_requested(&self, least: ShutdownMode) {
+        loop {
+            let changed = self.changed.notified();
+            if self.requested() >= Some(least) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until no shutdown is requested.
+    pub async fn wait_aborted(&self) {
+        loop {
+            let changed = self.changed.notified();
+            if self.requested().is_none() {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ShutdownMode, ShutdownSignal};
+
+    #[test]
+    fn a_repeated_request_is_never_slower() {
+        let orders = ShutdownSignal::new();
+        assert_eq!(orders.requested(), None);
+        orders.request(ShutdownMode::Immediate, "SIGTERM");
+        orders.request(ShutdownMode::Graceful, "SIGINT");
+        assert_eq!(orders.requested(), Some(ShutdownMode::Immediate));
+        assert_eq!(orders.source(), "SIGTERM");
+    }
+
+    #[test]
+    fn a_shutdown_can_be_aborted_until_it_is_committed() {
+        let orders = ShutdownSignal::new();
+        assert!(!orders.abort() && !orders.commit());
+        orders.request(ShutdownMode::Graceful, "SIGINT");
+        assert!(orders.abort());
+        assert_eq!(orders.requested(), None);
+        orders.request(ShutdownMode::Graceful, "SIGINT");
+        assert!(orders.commit() && !orders.abort());
+        assert_eq!(orders.requested(), Some(ShutdownMode::Immediate));
+    }
+}

@@ -1,0 +1,241 @@
+//! Memory headroom: reserves a part of `maxmemory` while resident memory exceeds its target.
+//!
+//! `maxmemory` limits the counted size of the data. Fragmentation, allocator metadata, client buffers and scripts
+//! come on top, and a container is killed for the sum. So resident memory may grow by `maxmemory`,
+//! 1/`ALLOWANCE_DIVISOR` of it and `ALLOWANCE_BYTES`. Beyond that target, the reserve grows and the store
+//! evicts keys.
+//!
+//! A new limit starts with 1/`RESERVED_INITIAL_DIVISOR` of it reserved, because fragmentation only shows after
+//! evictions. The reserve shrinks once the store is full and resident memory is below its target. Without it,
+//! resident memory reaches 1.12 times `maxmemory` with values of mixed sizes.
+//!
+//! The memory of clients, functions and Lua interpreters is reserved in addition, beyond `ALLOWANCE_BYTES`. This part
+//! grows as soon as a client reports more, and shrinks slowly. While it exceeds the allowance, freed pages return to the
+//! system at once. The buffers of evicted clients would otherwise add a fifth of `maxmemory` for a moment.
+//!
+//! Large writes can replace the whole cache between two adjustments. Their threads often cannot reuse the freed pages, which belong
+//! to the arenas of other threads. So such writes check the resident memory themselves, and return those pages at once.
+//!
+//! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
+//! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use larder_base::lock::Mutex;
+use larder_base::os::{OS, OperatingSystem};
+use larder_metrics::allocator::{self, PageRelease, set_page_release};
+use larder_store::keyspace::Keyspace;
+
+/// Resident memory may exceed `maxmemory` by this part of it,
+const ALLOWANCE_DIVISOR: u64 = 32;
+/// and by this constant.
+const ALLOWANCE_BYTES: u64 = 4 << 20;
+/// Smaller limits have no reserve: they are negligible beside the program itself.
+const LIMIT_MIN_BYTES: u64 = 8 << 20;
+/// Maximum reserve, as a part of `maxmemory`.
+const RESERVED_MAX_DIVISOR: u64 = 8;
+/// Maximum reserve for clients, as a part of `maxmemory`.
+const CLIENTS_MAX_DIVISOR: u64 = 4;
+/// Each adjustment releases at most this part of it, because buffers grow faster than evictions free pages.
+const CLIENTS_RELEASE_DIVISOR: u64 = 64;
+/// Initial reserve, as a part of `maxmemory`.
+const RESERVED_INITIAL_DIVISOR: u64 = 16;
+/// The store counts as full after an eviction, or when less than this part of `maxmemory` is free.
+const FULL_DIVISOR: u64 = 64;
+/// Each adjustment adds this part of the excess to the reserve. The whole would evict too many keys, because
+/// evictions release their pages with a delay.
+const GROWTH_DIVISOR: u64 = 4;
+/// Part of the unused headroom that each adjustment releases from the reserve.
+const RELEASE_DIVISOR: u64 = 16;
+
+/// Large writes check the resident memory each time they have added this part of `maxmemory`, and at least `ALLOWANCE_BYTES`.
+/// Resident memory may exceed `maxmemory` by as much before they return the freed pages.
+const TURNOVER_DIVISOR: u64 = 8;
+
+/// State of the reserve.
+#[derive(Debug)]
+pub struct MemoryHeadroom {
+    baseline_bytes: u64,
+    /// The part of the reserve for clients. It changes under the lock of `last`.
+    client_bytes: AtomicU64,
+    /// The bytes of large writes since their last check.
+    written_bytes: AtomicU64,
+    last: Mutex<LastAdjustment>,
+}
+
+#[derive(Debug, Default)]
+struct LastAdjustment {
+    limit_bytes: u64,
+    /// Evicted keys since the start.
+    evicted: u64,
+    /// Whether freed pages return to the system at once.
+    releases_at_once: bool,
+}
+
+impl MemoryHeadroom {
+    /// Starts without a reserve. The present resident memory becomes the baseline of the program itself.
+    pub fn with_current_baseline() -> Self {
+        Self {
+            baseline_bytes: OS.resident_bytes(),
+            client_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
+            last: Mutex::default(),
+        }
+    }
+
+    /// Memory of the data and, as in Redis, of the program. Resident memory beyond it is fragmentation. Without the
+    /// program's share, an almost empty server would seem fragmented.
+    pub fn accounted_bytes(&self, used_bytes: u64) -> u64 {
+        self.baseline_bytes + used_bytes
+    }
+
+    /// Adjusts the reserve to the present resident memory and that of clients, and the part that replicas take. Returns the number of
+    /// keys evicted since the last call. Call it from one thread, a few times per second.
+    pub fn adjust(&self, keyspace: &Keyspace, client_bytes: u64) -> u64 {
+        let Some(removals) = keyspace.removals_unless_busy() else { return 0 };
+        keyspace.balance_roles();
+        let mut last = self.last.lock();
+        let limit_bytes = keyspace.limit_bytes();
+        let is_new = std::mem::replace(&mut last.limit_bytes, limit_bytes) != limit_bytes;
+        let recent_bytes = self.client_bytes.load(Ordering::Relaxed);
+        let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);
+        let client_bytes = needed_bytes
+            .max(recent_bytes - recent_bytes.div_ceil(CLIENTS_RELEASE_DIVISOR))
+            .min(client_reserve_bytes(u64::MAX, limit_bytes));
+        self.set_client_bytes(&mut last, client_bytes);
+        let kept_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes);
+        let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
+        // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
+        let grown_bytes =
+            OS.resident_bytes().saturating_sub(self.baseline_bytes) + (client_bytes - needed_bytes);
+        let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
+        // Large values cause evictions while more than that part is free.
+        let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
+        if evicted > 0 {
+            keyspace.set_rebalanced(false);
+        }
+        let is_full = evicted > 0 || free_bytes < limit_bytes / FULL_DIVISOR;
+        let next_bytes = next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full);
+        keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes);
+        evicted
+    }
+
+    /// Raises the reserve for clients between two adjustments, in which their buffers can grow by all of
+    /// `maxmemory-clients`. Returns whether clients have a reserve.
+    pub fn reserve_for_clients(&self, keyspace: &Keyspace, client_bytes: u64) -> bool {
+        let limit_bytes = keyspace.limit_bytes();
+        let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);
+        if needed_bytes > self.client_bytes.load(Ordering::Relaxed)
+            && let Some(mut last) = self.last.try_lock().filter(|last| last.limit_bytes == limit_bytes)
+        {
+            let kept_bytes =
+                keyspace.reserved_bytes().saturating_sub(self.client_bytes.load(Ordering::Relaxed));
+            self.set_client_bytes(&mut last, needed_bytes);
+            keyspace.reserve_bytes(limit_bytes, kept_bytes + needed_bytes);
+        }
+        needed_bytes > 0 && keyspace.reserved_bytes() > 0
+    }
+
+    /// Counts a large write before it takes its memory. Returns freed pages to the system if the server has too many.
+    pub fn before_large_write(&self, keyspace: &Keyspace, bytes: usize) {
+        let limit_bytes = keyspace.limit_bytes();
+        let step_bytes = (limit_bytes / TURNOVER_DIVISOR).max(ALLOWANCE_BYTES);
+        let bytes = bytes as u64;
+        if limit_bytes == 0 || self.written_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes < step_bytes {
+            return;
+        }
+        self.written_bytes.store(0, Ordering::Relaxed);
+        let grown_bytes = OS.resident_bytes().saturating_sub(self.baseline_bytes);
+        // A purge changes the allocator's settings for a moment, so it must not overlap with an adjustment.
+        if grown_bytes > limit_bytes.saturating_add(step_bytes)
+            && let Some(_alone) = self.last.try_lock()
+        {
+            // After a failure the pages return a little later.
+            let _ = allocator::purge();
+        }
+    }
+
+    fn set_client_bytes(&self, last: &mut LastAdjustment, bytes: u64) {
+        let is_large = bytes > last.limit_bytes / ALLOWANCE_DIVISOR;
+        if std::mem::replace(&mut last.releases_at_once, is_large) != is_large {
+            set_page_release(if is_large { PageRelease::Immediate } else { PageRelease::Delayed });
+        }
+        self.client_bytes.store(bytes, Ordering::Relaxed);
+    }
+}
+
+/// The reserve for clients with this much memory. It is 1.5 times the excess over `ALLOWANCE_BYTES`, because
+/// a buffer that grows is copied.
+fn client_reserve_bytes(client_bytes: u64, limit_bytes: u64) -> u64 {
+    let max_bytes = if limit_bytes < LIMIT_MIN_BYTES { 0 } else { limit_bytes / CLIENTS_MAX_DIVISOR };
+    let excess_bytes = client_bytes.saturating_sub(ALLOWANCE_BYTES);
+    excess_bytes.saturating_add(excess_bytes / 2).min(max_bytes)
+}
+
+/// The next reserve, from the present one, the growth of resident memory since the start, and whether the store is
+/// full.
+fn next_reserved_bytes(reserved_bytes: u64, grown_bytes: u64, limit_bytes: u64, is_full: bool) -> u64 {
+    if limit_bytes < LIMIT_MIN_BYTES {
+        return 0;
+    }
+    let target_bytes =
+        limit_bytes.saturating_add(limit_bytes / ALLOWANCE_DIVISOR).saturating_add(ALLOWANCE_BYTES);
+    let rise = grown_bytes.saturating_sub(target_bytes) / GROWTH_DIVISOR;
+    let fall = if is_full { target_bytes.saturating_sub(grown_bytes).div_ceil(RELEASE_DIVISOR) } else { 0 };
+    (reserved_bytes + rise).saturating_sub(fall).min(limit_bytes / RESERVED_MAX_DIVISOR)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        ALLOWANCE_BYTES, ALLOWANCE_DIVISOR, LIMIT_MIN_BYTES, RESERVED_INITIAL_DIVISOR, RESERVED_MAX_DIVISOR,
+        next_reserved_bytes,
+    };
+
+    const LIMIT_BYTES: u64 = 256 << 20;
+
+    /// Adjusts until the reserve is stable, with resident memory at `times` the size of the data.
+    fn settle(times: f64, mut reserved_bytes: u64) -> (u64, u64) {
+        for _ in 0..1000 {
+            let grown_bytes = ((LIMIT_BYTES - reserved_bytes) as f64 * times) as u64;
+            reserved_bytes = next_reserved_bytes(reserved_bytes, grown_bytes, LIMIT_BYTES, true);
+        }
+        (reserved_bytes, ((LIMIT_BYTES - reserved_bytes) as f64 * times) as u64)
+    }
+
+    #[test]
+    fn resident_memory_settles_at_its_target() {
+        let target_bytes = LIMIT_BYTES + LIMIT_BYTES / ALLOWANCE_DIVISOR + ALLOWANCE_BYTES;
+        for start in [0, LIMIT_BYTES / RESERVED_INITIAL_DIVISOR, LIMIT_BYTES / RESERVED_MAX_DIVISOR] {
+            let (reserved_bytes, grown_bytes) = settle(1.12, start);
+            assert!(reserved_bytes > 0);
+            assert!(grown_bytes.abs_diff(target_bytes) < 4096, "{grown_bytes} {target_bytes}");
+        }
+    }
+
+    #[test]
+    fn low_resident_memory_needs_no_reserve() {
+        assert_eq!(settle(1.03, 0).0, 0);
+        assert_eq!(settle(1.03, LIMIT_BYTES / RESERVED_MAX_DIVISOR).0, 0);
+        assert_eq!(next_reserved_bytes(0, 0, LIMIT_BYTES, true), 0);
+    }
+
+    #[test]
+    fn the_reserve_stays_until_the_store_is_full() {
+        assert_eq!(next_reserved_bytes(1000, 0, LIMIT_BYTES, false), 1000);
+    }
+
+    #[test]
+    fn small_limits_have_no_reserve() {
+        // The reserve of an earlier, larger limit is released, too. Otherwise it could take up a limit of 300 KB.
+        assert_eq!(next_reserved_bytes(u64::MAX / 4, u64::MAX / 2, 300 << 10, false), 0);
+        assert_eq!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES - 1, false), 0);
+        assert!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES, false) > 1000);
+    }
+
+    #[test]
+    fn the_reserve_is_bounded() {
+        assert_eq!(settle(3.0, 0).0, LIMIT_BYTES / RESERVED_MAX_DIVISOR);
+        assert_eq!(next_reserved_bytes(0, u64::MAX, u64::MAX, false), 0);
+    }
+}

@@ -1,0 +1,54 @@
+//! Communication between the nodes of a cluster, and the tasks that keep a node in it.
+//!
+//! The tasks run on threads of their own, apart from the workers that serve clients. The control thread has Raft,
+//! gossip, leases and all decisions on slots. The replication threads move the keys: they seal, encrypt, decrypt and
+//! apply changes, and they copy, compare and purge slots. So no amount of writes delays a lease. This layer
+//! knows sockets and deadlines. The pure parts in [`larder_cluster`] make the decisions. Time comes only from
+//! `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that a simulation
+//! can control both.
+//!
+//! Folders in the order of their dependencies; each uses only those before it:
+//! - `transport`: authenticated connections between nodes
+//! - `rpc`: requests and responses between nodes
+//! - `gossip`: discovery of nodes and their metadata
+//! - `slots`: the current slot table, and the slots that this node serves
+//! - `replication`: changes of slots, from their primary to their replicas, and the hand-over of slots
+//! - `lease`: grants and renewals of leases
+//! - `control`: bootstrap, recovery, the decisions of the leader, and this node's membership
+//!
+//! Modules:
+//! - `node`: the handles that all tasks share
+//! - `local_member`: this node as a member of the cluster
+//! - `table_client`: submits slot table changes to the leader, and installs new tables
+//! - `leader_hint`: the last known leader, for nodes without a vote
+//! - `pubsub`, `pubsub_state`: send published messages to other nodes, and receive theirs
+//! - `reports`: fetches the reports of other nodes for the overview
+//! - `witnesses`: asks the members whether the answer of a replica may go to a client
+//! - `links`: finds the members that this node cannot reach, and reports them
+//! - `events`: records the events of the cluster
+//! - `task_yield`: cooperative yielding during long work
+//! - `tick`: the common tick of the periodic tasks
+//! - `dispatch`: handles the requests of other nodes
+//! - `start`: creates a node and starts its tasks
+
+pub mod control;
+pub mod dispatch;
+mod events;
+pub mod gossip;
+pub mod leader_hint;
+pub mod lease;
+mod links;
+pub mod local_member;
+pub mod node;
+pub mod pubsub;
+pub mod pubsub_state;
+pub mod replication;
+pub mod reports;
+pub mod rpc;
+pub mod slots;
+pub mod start;
+pub mod table_client;
+mod task_yield;
+pub mod tick;
+pub mod transport;
+mod witnesses;

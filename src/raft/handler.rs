@@ -1,0 +1,87 @@
+//! Incoming Raft messages: passed to openraft in their generation, or refused.
+
+use super::network::{RaftMessage, RaftReply, RaftRequest, decode_message, encode_reply};
+use super::{Consensus, ConsensusError};
+use crate::state_file::StoredSnapshot;
+use crate::state_machine::to_raft_snapshot;
+use futures_util::future::BoxFuture;
+use larder_cluster::generation::Generation;
+
+impl Consensus {
+    /// Handles a message from the [`super::RaftTransport`] of another node, and returns the response. Any
+    /// bytes get a response.
+    pub fn handle<'a>(&'a self, body: &'a [u8]) -> BoxFuture<'a, Vec<u8>> {
+        Box::pin(async move {
+            let reply = match decode_message(body) {
+                Ok(message) => self.dispatch(message).await.unwrap_or_else(RaftReply::Refused),
+                Err(error) => RaftReply::Refused(error.to_string()),
+            };
+            encode_reply(&reply)
+        })
+    }
+
+    async fn dispatch(&self, message: RaftMessage) -> Result<RaftReply, String> {
+        if message.to != self.id() {
+            return Err("the message is for another node".to_owned());
+        }
+        if message.generation > self.generation() && message.request.is_from_leader() {
+            self.join_generation(message.generation).await.map_err(|error| error.to_string())?;
+        }
+        if message.generation != self.generation() {
+            return Err(format!("the message is of generation {}", message.generation));
+        }
+        let raft = self.raft();
+        let is_leaders = message.request.is_from_leader();
+        let reply = match message.request {
+            RaftRequest::Append(append) => {
+                self.with_rng_seed(raft.append_entries(append)).await.map(RaftReply::Append)
+            }
+            RaftRequest::PreVote(vote) => self.with_rng_seed(raft.pre_vote(vote)).await.map(RaftReply::Vote),
+            RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(RaftReply::Vote),
+            RaftRequest::Snapshot { vote, meta, table } => {
+                let snapshot = to_raft_snapshot(StoredSnapshot { meta, table: *table });
+                let installed = self.with_rng_seed(raft.install_full_snapshot(vote, snapshot)).await;
+                return self.note_leader_message(
+                    is_leaders,
+                    installed.map(RaftReply::Snapshot).map_err(|error| error.to_string()),
+                );
+            }
+            RaftRequest::Transfer(transfer) => {
+                let taken = self.with_rng_seed(raft.handle_transfer_leader(transfer)).await;
+                return taken.map(RaftReply::Transfer).map_err(|error| error.to_string());
+            }
+        };
+        self.note_leader_message(is_leaders, reply.map_err(|error| error.to_string()))
+    }
+
+    /// Notes a message of a leader, unless this node knows a later leader.
+    fn note_leader_message(
+        &self,
+        is_leaders: bool,
+        reply: Result<RaftReply, String>,
+    ) -> Result<RaftReply, String> {
+        let is_late = matches!(
+            &reply,
+            Err(_) | Ok(RaftReply::Append(openraft::raft::AppendEntriesResponse::HigherVote(_)))
+        );
+        if is_leaders && !is_late {
+            self.shared.contact.notify_one();
+        }
+        reply
+    }
+
+    /// Joins a later generation, which a leader or a slot table has announced. Votes in earlier generations
+    /// become void. An earlier or the current generation changes nothing.
+    ///
+    /// # Errors
+    /// The state of this node cannot be written.
+    pub fn join_generation(&self, generation: Generation) -> BoxFuture<'_, Result<(), ConsensusError>> {
+        Box::pin(async move {
+            let _replacing = self.shared.replace_lock.lock().await;
+            if generation <= self.generation() {
+                return Ok(());
+            }
+            self.replace_core(generation, None).await
+        })
+    }
+}

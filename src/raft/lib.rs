@@ -1,0 +1,496 @@
+//! Consensus on the slot table among 1, 3 or 5 voters: openraft behind an interface of our own.
+//!
+//! Every node opens one [`Consensus`], which is idle until the node becomes a voter. Messages of other voters
+//! enter through [`Consensus::handle`] and leave through a [`RaftTransport`]. Changes are proposed to the
+//! leader with [`Consensus::propose`]; [`Consensus::table`] publishes the result. No other crate uses
+//! openraft. The folder `no_histograms` is a small crate that turns off its statistics.
+//!
+//! Public functions return boxed futures. The body of an `async fn` is compiled in the crate that awaits it, and all of
+//! openraft would be optimized there.
+//!
+//! Invariants:
+//! - The state file contains each vote, log entry and snapshot before any other node learns of it.
+//! - A leader confirms its leadership with a quorum after each request ([`Consensus::confirm`]), never by a
+//!   clock.
+//! - Messages of one generation never reach the log of another (see [`Consensus::recover`]).
+
+mod error;
+mod handler;
+mod network;
+pub mod node_identity;
+mod reconfigure;
+mod state_file;
+mod state_machine;
+mod status;
+mod storage;
+mod types;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
+use openraft::{Config, ReadPolicy, SnapshotPolicy};
+use tokio::sync::{Notify, watch};
+
+use larder_base::limits::{RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
+use larder_base::lock::{Mutex, RwLock};
+use larder_base::rng::Rng;
+use larder_cluster::generation::Generation;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::witnesses::LogEnd;
+use larder_cluster::slot_table::{ChangeResult, SlotTable, TableChange};
+
+use crate::state_machine::TableStateMachine;
+use network::PeerClientFactory;
+use types::{Proposal, Raft, RaftRuntime};
+
+pub use crate::reconfigure::ReconfigureOutcome;
+pub use crate::state_file::{
+    STATE_FILE, StateFileError, StoredState, check as check_state_file, check_body as check_state_body,
+};
+pub use error::ConsensusError;
+pub use network::{RaftMessage, RaftReply, RaftTransport, TransportFuture, check as check_message};
+pub use status::RaftStatus;
+pub use storage::{RaftStorage, WriteMode};
+
+/// Election timing, derived from the node timeout.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// `cluster-node-timeout`; at least [`Timing::MIN_MS`].
+    pub node_timeout_ms: u64,
+    /// Shortens a pause of these milliseconds so that it ends when the node wakes for other work.
+    pub align_pause: fn(u64) -> Duration,
+}
+
+impl Timing {
+    /// Shortest node timeout with which elections work.
+    pub const MIN_MS: u64 = 100;
+
+    fn node_timeout(self) -> Duration {
+        Duration::from_millis(self.node_timeout_ms.max(Self::MIN_MS))
+    }
+
+    /// Longest time between two messages of a leader to each follower.
+    fn heartbeat_ms(self) -> u64 {
+        self.node_timeout().as_millis() as u64 / 10
+    }
+
+    fn heartbeat_pause(self) -> Duration {
+        (self.align_pause)(self.heartbeat_ms())
+    }
+
+    /// Time after its last message during which followers trust a leader and refuse other candidates.
+    fn leader_lease(self) -> Duration {
+        self.node_timeout() * 2 / 5
+    }
+
+    /// openraft lets a follower campaign after the leader's lease (the longest election timeout) and one
+    /// election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. The new leader then waits
+    /// for the old leases, so a failover takes less than two node timeouts. A node timeout has ten heartbeats.
+    fn config(self) -> Config {
+        let total = self.node_timeout().as_millis() as u64;
+        Config {
+            cluster_name: "larder".to_owned(),
+            heartbeat_interval: self.heartbeat_ms(),
+            election_timeout_min: total / 5,
+            election_timeout_max: total * 2 / 5,
+            install_snapshot_timeout: total,
+            max_payload_entries: RAFT_LOG_BATCH as u64,
+            replication_lag_threshold: 4 * RAFT_SNAPSHOT_ENTRIES,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(RAFT_SNAPSHOT_ENTRIES),
+            max_in_snapshot_log_to_keep: RAFT_SNAPSHOT_ENTRIES / 4,
+            enable_pre_vote: Some(true),
+            // A restarted leader does not know the leases that it granted. It must win an election and wait.
+            enable_leader_restore: Some(false),
+            // A node whose directory was restored from a backup has a shorter log than it has acknowledged.
+            allow_log_reversion: Some(true),
+            backoff: "50ms 100ms 200ms ...500ms".to_owned(),
+            ..Config::default()
+        }
+    }
+}
+
+/// Reason that a proposed change is not known to be committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProposeError {
+    /// The change was not proposed.
+    NotLeader {
+        /// The leader, if this node knows it.
+        leader: Option<NodeId>,
+    },
+    /// The leader changed or this voter stopped. The change may still be committed.
+    Lost,
+    /// No quorum responded in time. The change may still be committed.
+    Timeout,
+}
+
+/// Reason that leadership was not confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfirmError {
+    NotLeader {
+        /// The leader, if this node knows it.
+        leader: Option<NodeId>,
+    },
+    /// No quorum responded in time.
+    NoQuorum,
+}
+
+/// A node's part in the consensus; clones share it.
+#[derive(Clone)]
+pub struct Consensus {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    id: NodeId,
+    storage: RaftStorage,
+    transport: Arc<dyn RaftTransport>,
+    timing: Timing,
+    rng: Mutex<Rng>,
+    core: RwLock<RaftCore>,
+    /// Held while Raft restarts in another generation.
+    replace_lock: tokio::sync::Mutex<()>,
+    /// Held while voters are replaced.
+    reconfigure_lock: tokio::sync::Mutex<()>,
+    /// Nodes that recently failed to catch up with the log.
+    unreachable: Arc<Mutex<BTreeSet<NodeId>>>,
+    table: watch::Sender<Arc<SlotTable>>,
+    status: watch::Sender<RaftStatus>,
+    /// Notified when a leader's message is accepted, and when a quorum has confirmed this node as the leader.
+    contact: Arc<Notify>,
+}
+
+/// The openraft instance of one generation, and the task that watches its metrics.
+struct RaftCore {
+    raft: Raft,
+    generation: Generation,
+    watcher: tokio::task::AbortHandle,
+}
+
+impl Drop for RaftCore {
+    fn drop(&mut self) {
+        self.watcher.abort();
+    }
+}
+
+impl Consensus {
+    /// Resumes from `storage`. Call it within a tokio runtime, whose tasks do the work until
+    /// [`Self::shutdown`].
+    ///
+    /// # Errors
+    /// The stored state is inconsistent.
+    pub fn open(
+        storage: RaftStorage,
+        transport: Arc<dyn RaftTransport>,
+        timing: Timing,
+        mut rng: Rng,
+    ) -> BoxFuture<'static, Result<Self, ConsensusError>> {
+        Box::pin(async move {
+            let (id, _) = storage.identity();
+            let table = watch::Sender::new(Arc::<SlotTable>::default());
+            let status = watch::Sender::new(RaftStatus::default());
+            let contact = Arc::new(Notify::new());
+            let parts = CoreParts { id, storage: &storage, transport: &transport, timing, table: &table };
+            let raft = RaftRuntime::scope(rng.next_u64(), parts.start()).await?;
+            let generation = storage.generation();
+            let watcher = status::watch_metrics(&raft, id, generation, timing, &storage, &status, &contact);
+            let core = RwLock::new(RaftCore { raft, generation, watcher });
+            let shared = Shared {
+                id,
+                storage,
+                transport,
+                timing,
+                rng: Mutex::new(rng),
+                core,
+                replace_lock: tokio::sync::Mutex::new(()),
+                reconfigure_lock: tokio::sync::Mutex::new(()),
+                unreachable: Arc::default(),
+                table,
+                status,
+                contact,
+            };
+            Ok(Self { shared: Arc::new(shared) })
+        })
+    }
+
+    /// The id of this node.
+    pub fn id(&self) -> NodeId {
+        self.shared.id
+    }
+
+    /// The committed table, as far as this node has applied it. Versions never go back. A node that is
+    /// neither voter nor learner keeps its last table, or an empty one.
+    pub fn table(&self) -> watch::Receiver<Arc<SlotTable>> {
+        self.shared.table.subscribe()
+    }
+
+    /// Leader, voters and this node's role.
+    pub fn status(&self) -> watch::Receiver<RaftStatus> {
+        self.shared.status.subscribe()
+    }
+
+    /// The table and the voters after the last entry in this node's log; `None` while it has not applied that entry, or
+    /// the voters are being replaced. No entry that this node has acknowledged before the call is missing.
+    pub fn log_end(&self) -> Option<LogEnd> {
+        let voters = status::settled_voters(&self.raft(), &self.shared.storage)?;
+        Some(LogEnd { table: self.shared.table.borrow().full_version(), voters })
+    }
+
+    /// Whether this node was ever a voter or learner in the current generation.
+    pub fn is_initialised(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let raft = self.raft();
+            self.with_rng_seed(raft.is_initialized()).await.unwrap_or(false)
+        })
+    }
+
+    /// Starts the consensus with `voters`, including this node, unless it has started already. One of them
+    /// becomes the leader, which first commits [`TableChange::Bootstrap`]. The other voters only need an open
+    /// [`Consensus`].
+    ///
+    /// # Errors
+    /// The state of this node cannot be written.
+    pub fn initialize<'a>(&'a self, voters: &'a [NodeId]) -> BoxFuture<'a, Result<(), ConsensusError>> {
+        Box::pin(async move {
+            let raft = self.raft();
+            let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
+            match self.with_rng_seed(raft.initialize(voters)).await {
+                // "Not allowed" means that the consensus has started already.
+                Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+                Err(error) => Err(ConsensusError::Raft(error.to_string())),
+            }
+        })
+    }
+
+    async fn wait_until_leader(&self, generation: Generation) -> Result<(), ConsensusError> {
+        let mut status = self.status();
+        let is_decided = |status: &RaftStatus| status.is_leader || status.generation > generation;
+        let decided = status.wait_for(is_decided);
+        match tokio::time::timeout(2 * self.shared.timing.node_timeout(), decided).await {
+            Ok(Ok(status)) if status.generation > generation => Err(ConsensusError::AlreadyRecovered),
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(ConsensusError::NotElected),
+        }
+    }
+
+    /// Commits a change. Only the leader can. Returns the result after the change is applied on this node.
+    ///
+    /// # Errors
+    /// See [`ProposeError`]. A change with an unknown outcome may be proposed again.
+    pub fn propose(&self, change: TableChange) -> BoxFuture<'_, Result<ChangeResult, ProposeError>> {
+        Box::pin(async move {
+            let raft = self.raft();
+            let change = self.shared.table.borrow().keeping_stopped_copies(change);
+            let write = self.with_rng_seed(raft.client_write(Proposal(change)));
+            match tokio::time::timeout(self.shared.timing.node_timeout(), write).await {
+                Err(_) => Err(ProposeError::Timeout),
+                Ok(Ok(response)) => response.data.0.ok_or(ProposeError::Lost),
+                Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+                    Err(ProposeError::NotLeader { leader: self.unless_self(forward.leader_id) })
+                }
+                Ok(Err(_)) => Err(ProposeError::Lost),
+            }
+        })
+    }
+
+    /// Confirms with a quorum, after this call, that this node leads (rule R2). All entries committed before
+    /// the call are then applied here. Costs one heartbeat to each voter.
+    ///
+    /// # Errors
+    /// See [`ConfirmError`]. The caller must not grant a lease then.
+    pub fn confirm(&self) -> BoxFuture<'_, Result<(), ConfirmError>> {
+        Box::pin(async move {
+            let raft = self.raft();
+            let ensure = self.with_rng_seed(raft.ensure_linearizable(ReadPolicy::ReadIndex));
+            match tokio::time::timeout(self.shared.timing.node_timeout(), ensure).await {
+                Ok(Ok(_)) => {
+                    self.shared.contact.notify_one();
+                    Ok(())
+                }
+                Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
+                    Err(ConfirmError::NotLeader { leader: self.unless_self(forward.leader_id) })
+                }
+                Ok(Err(_)) | Err(_) => Err(ConfirmError::NoQuorum),
+            }
+        })
+    }
+
+    /// Transfers leadership to the most up-to-date of these voters, and waits until another node leads. Does
+    /// nothing on a follower.
+    ///
+    /// # Errors
+    /// No other voter is up to date, or the transfer timed out.
+    pub fn resign<'a>(&'a self, voters: &'a [NodeId]) -> BoxFuture<'a, Result<(), ConsensusError>> {
+        Box::pin(async move {
+            if !self.status().borrow().is_leader {
+                return Ok(());
+            }
+            let to = self.successor(voters).ok_or(ConsensusError::NoSuccessor)?;
+            self.transfer_leadership(to).await
+        })
+    }
+
+    /// Writes the state file at this format level from now on, unless it has a higher one.
+    pub fn raise_level(&self, level: u16) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.shared.storage.raise_level(level).await;
+        })
+    }
+
+    /// Stops Raft on this node, which sends, answers and writes nothing after that.
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let raft = self.raft();
+            self.shared.core.read().watcher.abort();
+            let _ = self.with_rng_seed(raft.shutdown()).await;
+            self.shared.status.send_modify(|status| {
+                *status = RaftStatus { failure: status.failure.take(), ..RaftStatus::default() }
+            });
+        })
+    }
+
+    /// `CLUSTER RECOVER FORCE`: continues from `table` in a new generation, with this node as the only voter.
+    /// Returns the generation.
+    ///
+    /// It is the operator's last resort when the majority of the voters is lost for good. Run it on one
+    /// surviving node, with the newest table of all survivors. Changes that only the lost voters know are
+    /// lost. If old voters come back, their messages are refused. They join the new generation when they
+    /// learn of it ([`Self::join_generation`]).
+    ///
+    /// The caller first has to rule out another leader, by its leases. A leader without a quorum may still be
+    /// heard by the nodes that it tried to add as voters.
+    ///
+    /// # Errors
+    /// This node leads, the table belongs to no cluster, a later generation exists, or the state cannot be
+    /// written.
+    pub fn recover(&self, table: SlotTable) -> BoxFuture<'_, Result<Generation, ConsensusError>> {
+        Box::pin(async move {
+            if self.status().borrow().is_leader {
+                return Err(ConsensusError::IsLeader);
+            }
+            if !table.cluster.is_bootstrapped() {
+                return Err(ConsensusError::NoCluster);
+            }
+            table.validate().map_err(|error| ConsensusError::InvalidTable(error.to_string()))?;
+            let before = self.generation();
+            let replacing = self.shared.replace_lock.lock().await;
+            if self.generation() != before {
+                return Err(ConsensusError::AlreadyRecovered);
+            }
+            let latest = before.max(table.generation);
+            let generation = latest.next(self.id()).ok_or(ConsensusError::TooManyRecoveries)?;
+            let mut recovered = SlotTable::default();
+            let change = TableChange::Recover { generation, table: Box::new(table) };
+            recovered.apply(&change).map_err(ConsensusError::Rejected)?;
+            self.replace_core(generation, Some(recovered)).await?;
+            drop(replacing);
+            self.wait_until_leader(generation).await?;
+            Ok(generation)
+        })
+    }
+
+    /// Discards an unfinished bootstrap whose voters are lost for good. This node then counts as one that
+    /// never took part. Allowed only before the first commit.
+    ///
+    /// # Errors
+    /// The cluster is bootstrapped, or the state of this node cannot be written.
+    pub fn reset(&self) -> BoxFuture<'_, Result<(), ConsensusError>> {
+        Box::pin(async move {
+            if self.table().borrow().cluster.is_bootstrapped() {
+                return Err(ConsensusError::AlreadyBootstrapped);
+            }
+            let _replacing = self.shared.replace_lock.lock().await;
+            self.replace_core(self.generation(), None).await
+        })
+    }
+
+    /// Stops Raft and restarts it in `generation`: with a table as the only voter, otherwise without any
+    /// state. The caller holds `replace_lock`.
+    async fn replace_core(
+        &self,
+        generation: Generation,
+        table: Option<SlotTable>,
+    ) -> Result<(), ConsensusError> {
+        let shared = &self.shared;
+        let old = self.raft();
+        // The watcher would report the shutdown as a failure.
+        shared.core.read().watcher.abort();
+        shared.status.send_modify(|status| {
+            status.is_leader = false;
+            status.leader = None;
+        });
+        let _ = self.with_rng_seed(old.shutdown()).await;
+        let failed = |error: ConsensusError| {
+            shared.status.send_modify(|status| status.failure = Some(error.to_string()));
+            error
+        };
+        shared.storage.begin_generation(generation, table).await;
+        let parts = CoreParts {
+            id: shared.id,
+            storage: &shared.storage,
+            transport: &shared.transport,
+            timing: shared.timing,
+            table: &shared.table,
+        };
+        let raft = self.with_rng_seed(parts.start()).await.map_err(failed)?;
+        let watcher = status::watch_metrics(
+            &raft,
+            shared.id,
+            generation,
+            shared.timing,
+            &shared.storage,
+            &shared.status,
+            &shared.contact,
+        );
+        let before = self.generation();
+        *shared.core.write() = RaftCore { raft, generation, watcher };
+        if generation > before {
+            tracing::debug!("raft restarted after recovery number {}", generation.recoveries());
+        }
+        Ok(())
+    }
+
+    fn raft(&self) -> Raft {
+        self.shared.core.read().raft.clone()
+    }
+
+    fn generation(&self) -> Generation {
+        self.shared.core.read().generation
+    }
+
+    /// Runs a future of openraft with a seed of its own, which election timeouts need.
+    fn with_rng_seed<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        RaftRuntime::scope(self.shared.rng.lock().next_u64(), future)
+    }
+
+    fn unless_self(&self, leader: Option<NodeId>) -> Option<NodeId> {
+        leader.filter(|leader| *leader != self.shared.id)
+    }
+}
+
+/// Arguments for the start of openraft.
+struct CoreParts<'a> {
+    id: NodeId,
+    storage: &'a RaftStorage,
+    transport: &'a Arc<dyn RaftTransport>,
+    timing: Timing,
+    table: &'a watch::Sender<Arc<SlotTable>>,
+}
+
+impl CoreParts<'_> {
+    async fn start(self) -> Result<Raft, ConsensusError> {
+        let config = self.timing.config().validate();
+        let config = config.map_err(|error| ConsensusError::Raft(error.to_string()))?;
+        let network = PeerClientFactory {
+            transport: Arc::clone(self.transport),
+            generation: self.storage.generation(),
+            from: self.id,
+        };
+        let machine = TableStateMachine::new(self.storage.clone(), self.table.clone());
+        Raft::new(self.id, Arc::new(config), network, self.storage.log(), machine)
+            .await
+            .map_err(|error| ConsensusError::Raft(error.to_string()))
+    }
+}

@@ -1,0 +1,285 @@
+//! Raft messages: openraft's requests and responses, encoded with postcard and carried by a
+//! [`RaftTransport`].
+//!
+//! A message names its sender, its receiver and the Raft generation. A message that is malformed,
+//! inconsistent, or meant for another node or generation is refused and never reaches openraft.
+
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use serde::{Deserialize, Serialize};
+
+use larder_base::limits::{RAFT_LOG_BATCH, RAFT_MESSAGE_MAX_BYTES};
+use larder_cluster::generation::Generation;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::SlotTable;
+
+use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::state_file::{TERM_AND_INDEX_MAX, is_in_range, is_valid_entry};
+use crate::state_machine::RaftSnapshot;
+
+/// Future of the response to a Raft message, see [`RaftTransport::call`].
+pub type TransportFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>>;
+
+/// Any reason that a Raft message got no response.
+pub type TransportError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Carries Raft messages to other nodes.
+pub trait RaftTransport: Send + Sync + 'static {
+    /// Delivers `body` to [`super::Consensus::handle`] on node `to`, and returns the response within
+    /// `timeout`. After an error the message may have been handled or not.
+    fn call(&self, to: NodeId, body: Vec<u8>, timeout: Duration) -> TransportFuture;
+}
+
+/// A request with its sender, receiver and generation.
+#[derive(Serialize, Deserialize)]
+pub struct RaftMessage {
+    /// Log entries and terms are comparable only within a generation.
+    pub generation: Generation,
+    pub from: NodeId,
+    pub to: NodeId,
+    pub request: RaftRequest,
+}
+
+/// A request to another voter.
+#[derive(Serialize, Deserialize)]
+pub enum RaftRequest {
+    Append(AppendEntriesRequest<TypeConfig>),
+    PreVote(VoteRequest<TypeConfig>),
+    Vote(VoteRequest<TypeConfig>),
+    Snapshot { vote: Vote, meta: SnapshotMeta, table: Box<SlotTable> },
+    Transfer(TransferLeaderRequest<TypeConfig>),
+}
+
+/// Response to the request in a [`RaftMessage`].
+#[derive(Serialize, Deserialize)]
+pub enum RaftReply {
+    Append(AppendEntriesResponse<TypeConfig>),
+    Vote(VoteResponse<TypeConfig>),
+    Snapshot(SnapshotResponse<TypeConfig>),
+    Transfer(TransferLeaderResponse<TypeConfig>),
+    /// The request had no effect, for this reason.
+    Refused(String),
+}
+
+impl RaftRequest {
+    /// Whether only a leader sends this request.
+    pub fn is_from_leader(&self) -> bool {
+        matches!(self, Self::Append(_) | Self::Snapshot { .. })
+    }
+
+    /// Whether the request is consistent. openraft relies on that.
+    fn is_valid(&self, from: NodeId) -> bool {
+        match self {
+            Self::Append(append) => {
+                let mut last = append.prev_log_id;
+                let follow = append.entries.iter().all(|entry| {
+                    let next = last.map_or(0, |last| last.index.saturating_add(1));
+                    let follows = entry.log_id.index == next && Some(entry.log_id) > last;
+                    last = Some(entry.log_id);
+                    follows && is_valid_entry(entry) && entry.log_id.leader_id <= append.vote.leader_id
+                });
+                let knows = |id: &Option<LogId>| {
+                    id.is_none_or(|id| is_in_range(&id) && id.leader_id <= append.vote.leader_id)
+                };
+                is_leader_vote(&append.vote, from)
+                    && follow
+                    && append.entries.len() <= RAFT_LOG_BATCH
+                    && knows(&append.prev_log_id)
+                    && knows(&append.leader_commit)
+            }
+            Self::Vote(request) | Self::PreVote(request) => {
+                !request.vote.committed
+                    && request.vote.leader_id.term <= TERM_AND_INDEX_MAX
+                    && request.vote.leader_id.node_id == from
+                    && request.last_log_id.is_none_or(|id| is_in_range(&id))
+            }
+            Self::Snapshot { vote, meta, table } => {
+                is_leader_vote(vote, from)
+                    && meta.last_log_id.is_some_and(|id| is_in_range(&id) && id.leader_id <= vote.leader_id)
+                    && *meta.last_membership.log_id() <= meta.last_log_id
+                    && table.validate().is_ok()
+            }
+            Self::Transfer(request) => is_leader_vote(request.from_leader(), from),
+        }
+    }
+}
+
+fn is_leader_vote(vote: &Vote, node: NodeId) -> bool {
+    vote.committed && vote.leader_id.term <= TERM_AND_INDEX_MAX && vote.leader_id.node_id == node
+}
+
+/// Reason that a Raft message is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MessageError {
+    /// The message has so many bytes.
+    #[error("the message is too long: {0} bytes")]
+    TooLong(usize),
+    #[error("the message cannot be decoded: {0}")]
+    Undecodable(postcard::Error),
+    /// The parts of the message contradict each other.
+    #[error("the message is inconsistent")]
+    Inconsistent,
+}
+
+/// Decodes a message. Never panics, whatever the bytes.
+///
+/// # Errors
+/// The bytes are not a message, or the message is inconsistent.
+pub(super) fn decode_message(body: &[u8]) -> Result<RaftMessage, MessageError> {
+    if body.len() > RAFT_MESSAGE_MAX_BYTES {
+        return Err(MessageError::TooLong(body.len()));
+    }
+    let (message, rest): (RaftMessage, _) =
+        postcard::take_from_bytes(body).map_err(MessageError::Undecodable)?;
+    if !rest.is_empty() || !message.request.is_valid(message.from) {
+        return Err(MessageError::Inconsistent);
+    }
+    Ok(message)
+}
+
+/// Checks whether a voter would accept `body`. Never panics, whatever the bytes.
+///
+/// # Errors
+/// The reason to refuse the message.
+pub fn check(body: &[u8]) -> Result<(), MessageError> {
+    decode_message(body).map(|_| ())
+}
+
+pub(super) fn encode_reply(reply: &RaftReply) -> Vec<u8> {
+    postcard::to_allocvec(reply).unwrap_or_default()
+}
+
+/// Creates a client for each other voter.
+pub(super) struct PeerClientFactory {
+    pub transport: Arc<dyn RaftTransport>,
+    pub generation: Generation,
+    pub from: NodeId,
+}
+
+impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> PeerClient {
+        PeerClient {
+            transport: Arc::clone(&self.transport),
+            generation: self.generation,
+            from: self.from,
+            to: target,
+        }
+    }
+}
+
+/// Sends Raft requests to one voter.
+pub(super) struct PeerClient {
+    transport: Arc<dyn RaftTransport>,
+    generation: Generation,
+    from: NodeId,
+    to: NodeId,
+}
+
+type NetworkError = RPCError<TypeConfig>;
+
+impl PeerClient {
+    async fn call(
+        &self,
+        kind: RPCTypes,
+        request: RaftRequest,
+        option: &RPCOption,
+    ) -> Result<RaftReply, NetworkError> {
+        let timeout = option.soft_ttl();
+        let message = RaftMessage { generation: self.generation, from: self.from, to: self.to, request };
+        let body = postcard::to_allocvec(&message).map_err(|error| unreachable_error(&error.to_string()))?;
+        let reply = tokio::time::timeout(timeout, self.transport.call(self.to, body, timeout)).await;
+        let Ok(reply) = reply else {
+            return Err(Timeout { action: kind, id: self.from, target: self.to, timeout }.into());
+        };
+        let answer = reply.map_err(|error| unreachable_error(&error.to_string()))?;
+        match postcard::from_bytes(&answer) {
+            Ok(RaftReply::Refused(reason)) => Err(unreachable_error(&reason)),
+            Ok(reply) => Ok(reply),
+            Err(error) => Err(unreachable_error(&format!("invalid reply: {error}"))),
+        }
+    }
+}
+
+/// Reports every failure except a timeout as unreachable: openraft then waits before the next attempt.
+fn unreachable_error(reason: &str) -> NetworkError {
+    Unreachable::new(&io::Error::other(reason.to_owned())).into()
+}
+
+fn unexpected_reply() -> NetworkError {
+    unreachable_error("unexpected reply")
+}
+
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = Box<SlotTable>;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, NetworkError> {
+        match self.call(RPCTypes::AppendEntries, RaftRequest::Append(rpc), &option).await? {
+            RaftReply::Append(reply) => Ok(reply),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
+        match self.call(RPCTypes::Vote, RaftRequest::Vote(rpc), &option).await? {
+            RaftReply::Vote(reply) => Ok(reply),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
+        match self.call(RPCTypes::Vote, RaftRequest::PreVote(rpc), &option).await? {
+            RaftReply::Vote(reply) => Ok(reply),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: RaftSnapshot,
+        _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let request = RaftRequest::Snapshot { vote, meta: snapshot.meta, table: snapshot.snapshot };
+        match self.call(RPCTypes::InstallSnapshot, request, &option).await? {
+            RaftReply::Snapshot(reply) => Ok(reply),
+            _ => Err(unexpected_reply().into()),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, NetworkError> {
+        match self.call(RPCTypes::TransferLeader, RaftRequest::Transfer(rpc), &option).await? {
+            RaftReply::Transfer(reply) => Ok(reply),
+            _ => Err(unexpected_reply()),
+        }
+    }
+}

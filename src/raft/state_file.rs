@@ -1,0 +1,335 @@
+//! State file `cluster.state`: the node id and the Raft state of a voter, in one small file.
+//!
+//! The file is replaced as a whole: new file, fsync, rename, fsync of the directory. So a crash leaves either
+//! the old or the new version. With a damaged file, an unknown format level or a foreign file, the node refuses to
+//! start and reports the reason. The directory is locked while the file is open, so two processes never share
+//! a node id. A second file reserves some space, which the node uses when the disk is full.
+//!
+//! Format: magic, [format level](larder_base::format) (u16, little endian), the state in postcard, FNV-1a of all that (u64, little
+//! endian).
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use openraft::EntryPayload;
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use serde::{Deserialize, Serialize};
+
+use larder_base::file;
+use larder_base::format::{FormatLevels, UnknownLevel};
+use larder_base::limits::{RAFT_LOG_MAX, RAFT_STATE_MAX_BYTES};
+use larder_cluster::generation::Generation;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::{SlotTable, TableChange};
+
+use super::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
+
+/// Name of the file in the data directory.
+pub const STATE_FILE: &str = "cluster.state";
+/// Name of the new version until it replaces the old one.
+const STATE_FILE_NEW: &str = "cluster.state.new";
+/// First bytes of the file.
+const MAGIC: [u8; 8] = *b"LARDERCS";
+/// Name of the file that reserves space for the new version.
+const RESERVE_FILE: &str = "cluster.reserve";
+/// Space that it reserves beyond the size of the state file.
+const RESERVE_BYTES: u64 = 256 * 1024;
+const HEAD_BYTES: usize = MAGIC.len() + 2;
+const TAIL_BYTES: usize = 8;
+
+/// Highest valid index and term.
+pub(super) const TERM_AND_INDEX_MAX: u64 = u64::MAX / 2;
+
+/// Reason that the data directory or its state file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StateFileError {
+    #[error("data directory {0}: {1}")]
+    Directory(PathBuf, io::Error),
+    /// Another process has locked the directory.
+    #[error("data directory {0}: another Larder process uses this directory")]
+    Locked(PathBuf),
+    #[error("{0}: {1}")]
+    File(PathBuf, io::Error),
+    #[error(
+        "{0}: {1}; remove the file. The node then joins the other nodes as a new one, or continues from its snapshot if \
+        it was the only node. If it finds neither, remove cluster.id and cluster.promise, too, to create a new cluster"
+    )]
+    Invalid(PathBuf, InvalidState),
+    #[error("{0}: {1}")]
+    Level(PathBuf, UnknownLevel),
+    #[error("cannot encode the raft state: {0}")]
+    Encoding(postcard::Error),
+}
+
+/// Reason that the content of a state file is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidState {
+    /// The file is too large, or does not start like a state file.
+    #[error("it is not a Larder state file")]
+    NotStateFile,
+    #[error(transparent)]
+    Level(UnknownLevel),
+    #[error("it is damaged: the checksum is wrong")]
+    Checksum,
+    #[error("it cannot be decoded: {0}")]
+    Undecodable(postcard::Error),
+    #[error("{0}")]
+    Inconsistent(&'static str),
+}
+
+/// The slot table at a log entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoredSnapshot {
+    /// The log entry, and the voters at that time.
+    pub meta: SnapshotMeta,
+    pub table: SlotTable,
+}
+
+/// Persistent state of a node. The entries of `log` are contiguous and start after `purged`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StoredState {
+    /// The format level of the file, which is in its head.
+    #[serde(skip)]
+    pub level: u16,
+    pub node: NodeId,
+    /// Incarnation of the last process.
+    pub incarnation: u64,
+    /// The Raft generation of all fields below.
+    pub generation: Generation,
+    pub vote: Option<Vote>,
+    /// The last entry known to be committed; may lag behind.
+    pub committed: Option<LogId>,
+    /// The last entry removed from the log, because the snapshot covers it.
+    pub purged: Option<LogId>,
+    pub log: Vec<Entry>,
+    pub snapshot: Option<StoredSnapshot>,
+}
+
+impl StoredState {
+    /// Index of the first entry in `log`.
+    pub fn first_index(&self) -> u64 {
+        self.purged.as_ref().map_or(0, |purged| purged.index.saturating_add(1))
+    }
+
+    /// Id of the last entry, in `log` or before it.
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.log.last().map(|entry| entry.log_id).or(self.purged)
+    }
+
+    /// Makes this node the only voter, with `table` committed.
+    pub fn become_only_voter(&mut self, table: SlotTable) {
+        let vote = Vote::new(1, self.node);
+        let last = LogId::new(vote.leader_id, 0);
+        let alone = openraft::Membership::new_with_defaults(vec![BTreeSet::from([self.node])], []);
+        let meta =
+            SnapshotMeta { last_log_id: Some(last), last_membership: Membership::new(Some(last), alone) };
+        self.vote = Some(vote);
+        self.purged = Some(last);
+        self.committed = Some(last);
+        self.snapshot = Some(StoredSnapshot { meta, table });
+    }
+
+    fn validate(&self) -> Result<(), &'static str> {
+        if [self.purged, self.committed].into_iter().flatten().any(|id| !is_in_range(&id)) {
+            return Err("its log indexes are out of range");
+        }
+        let mut last = self.purged;
+        for (entry, index) in self.log.iter().zip(self.first_index()..) {
+            if entry.log_id.index != index || Some(entry.log_id) <= last {
+                return Err("its log has a gap");
+            }
+            last = Some(entry.log_id);
+        }
+        if self.log.len() > RAFT_LOG_MAX {
+            return Err("its log is too long");
+        }
+        let snapshot = self.snapshot.as_ref();
+        if snapshot.and_then(|snapshot| snapshot.meta.last_log_id) < self.purged {
+            return Err("entries between its snapshot and its log are missing");
+        }
+        if snapshot.is_some_and(|snapshot| snapshot.table.validate().is_err())
+            || !self.log.iter().all(is_valid_entry)
+        {
+            return Err("its slot table is invalid");
+        }
+        Ok(())
+    }
+}
+
+/// Whether index and term are plausible. No real cluster reaches higher ones.
+pub(super) fn is_in_range(id: &LogId) -> bool {
+    id.index <= TERM_AND_INDEX_MAX && id.leader_id.term <= TERM_AND_INDEX_MAX
+}
+
+/// Whether an entry is valid: its table must be valid, and its list of voters not empty.
+pub(super) fn is_valid_entry(entry: &Entry) -> bool {
+    match &entry.payload {
+        EntryPayload::Blank => true,
+        EntryPayload::Normal(proposal) => match &proposal.0 {
+            TableChange::Recover { table, .. } => table.validate().is_ok(),
+            _ => true,
+        },
+        EntryPayload::Membership(voters) => {
+            let sets = voters.get_joint_config();
+            (1..=2).contains(&sets.len()) && sets.iter().all(|set| !set.is_empty())
+        }
+    }
+}
+
+/// Encodes the content of the file.
+pub(super) fn encode(state: &StoredState) -> Result<Vec<u8>, StateFileError> {
+    let mut bytes = Vec::with_capacity(4096);
+    bytes.extend_from_slice(&MAGIC);
+    bytes.extend_from_slice(&state.level.to_le_bytes());
+    let mut bytes = postcard::to_extend(state, bytes).map_err(StateFileError::Encoding)?;
+    let sum = checksum(&bytes);
+    bytes.extend_from_slice(&sum.to_le_bytes());
+    Ok(bytes)
+}
+
+/// Decodes the content of the file.
+fn decode(bytes: &[u8], known: FormatLevels) -> Result<StoredState, InvalidState> {
+    if bytes.len() < HEAD_BYTES + TAIL_BYTES || bytes[..MAGIC.len()] != MAGIC {
+        return Err(InvalidState::NotStateFile);
+    }
+    let (body, sum_bytes) = bytes.split_at(bytes.len() - TAIL_BYTES);
+    let level = u16::from_le_bytes([body[MAGIC.len()], body[MAGIC.len() + 1]]);
+    known.check(level).map_err(InvalidState::Level)?;
+    if checksum(body).to_le_bytes() != sum_bytes {
+        return Err(InvalidState::Checksum);
+    }
+    let state: StoredState = postcard::from_bytes(&body[HEAD_BYTES..]).map_err(InvalidState::Undecodable)?;
+    state.validate().map_err(InvalidState::Inconsistent)?;
+    Ok(StoredState { level, ..state })
+}
+
+/// Checks whether a node would start with this state file. Never panics, whatever the bytes.
+///
+/// # Errors
+/// The reason to refuse the file.
+pub fn check(bytes: &[u8]) -> Result<(), InvalidState> {
+    decode(bytes, FormatLevels::default()).map(|_| ())
+}
+
+/// Like [`check`], for a state without magic, level and checksum.
+///
+/// # Errors
+/// The reason to refuse the state.
+pub fn check_body(body: &[u8]) -> Result<(), InvalidState> {
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len() + TAIL_BYTES);
+    bytes.extend_from_slice(&MAGIC);
+    bytes.extend_from_slice(&FormatLevels::default().newest.to_le_bytes());
+    bytes.extend_from_slice(body);
+    let sum = checksum(&bytes);
+    bytes.extend_from_slice(&sum.to_le_bytes());
+    check(&bytes)
+}
+
+fn checksum(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01B3)
+    })
+}
+
+/// A locked data directory with its state file.
+pub(super) struct StateFile {
+    path: PathBuf,
+    new_path: PathBuf,
+    reserve_path: PathBuf,
+    /// Holds the lock, and makes renames durable.
+    dir: File,
+}
+
+impl StateFile {
+    /// Locks a directory, which is created if it is missing, and reads its state file.
+    ///
+    /// # Errors
+    /// Another process holds the lock, the directory cannot be used, or the file is invalid. The text names
+    /// the path.
+    pub fn open(dir: &Path, known: FormatLevels) -> Result<(Self, Option<StoredState>), StateFileError> {
+        let failed = |error: io::Error| StateFileError::Directory(dir.to_owned(), error);
+        if !dir.is_dir() {
+            file::create_directory(dir).map_err(failed)?;
+            tracing::info!(
+                "created data directory {}: this node has a new identity (parameter dir)",
+                dir.display()
+            );
+        }
+        let handle = File::open(dir).map_err(failed)?;
+        rustix::fs::flock(&handle, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(
+            |error| match error {
+                rustix::io::Errno::WOULDBLOCK => StateFileError::Locked(dir.to_owned()),
+                other => failed(other.into()),
+            },
+        )?;
+        let path = dir.join(STATE_FILE);
+        let state = read_state(&path, known)?;
+        Ok((
+            Self {
+                path,
+                new_path: dir.join(STATE_FILE_NEW),
+                reserve_path: dir.join(RESERVE_FILE),
+                dir: handle,
+            },
+            state,
+        ))
+    }
+
+    /// Replaces the file. The new version then survives a power failure. Blocks.
+    ///
+    /// # Errors
+    /// The text names the path. The old file is still in place, unless only the last step failed.
+    pub fn write(&self, bytes: &[u8]) -> Result<(), StateFileError> {
+        let write = || -> io::Result<()> {
+            let mut file = file::create(&self.new_path)?;
+            file.write_all(bytes)?;
+            file.sync_all()?;
+            fs::rename(&self.new_path, &self.path)?;
+            self.dir.sync_all()
+        };
+        let is_full = |error: &io::Error| {
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        };
+        let result = match write() {
+            Err(error) if is_full(&error) && fs::remove_file(&self.reserve_path).is_ok() => write(),
+            result => result,
+        };
+        result.map_err(|error| StateFileError::File(self.path.clone(), error))?;
+        // Without a reserve, only a full disk is worse.
+        let _ = self.reserve(bytes.len() as u64 + RESERVE_BYTES);
+        Ok(())
+    }
+
+    /// Fills the reserve file to at least `bytes`, so that the state can still be written when the disk is full. Does
+    /// nothing if the reserve would take more than half of the free space.
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        if fs::metadata(&self.reserve_path).is_ok_and(|reserve| reserve.len() >= bytes) {
+            return Ok(());
+        }
+        let bytes = bytes.next_multiple_of(RESERVE_BYTES);
+        let disk = fstatvfs(&self.dir)?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= 2 * bytes {
+            fallocate(file::create(&self.reserve_path)?, FallocateFlags::empty(), 0, bytes)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a state file. Returns `None` if there is none.
+fn read_state(path: &Path, known: FormatLevels) -> Result<Option<StoredState>, StateFileError> {
+    let failed = |error| StateFileError::File(path.to_owned(), error);
+    let invalid = |error| match error {
+        InvalidState::Level(level) => StateFileError::Level(path.to_owned(), level),
+        error => StateFileError::Invalid(path.to_owned(), error),
+    };
+    match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(failed(error)),
+        Ok(metadata) if metadata.len() > RAFT_STATE_MAX_BYTES as u64 => {
+            Err(invalid(InvalidState::NotStateFile))
+        }
+        Ok(_) => decode(&fs::read(path).map_err(failed)?, known).map(Some).map_err(invalid),
+    }
+}

@@ -1,0 +1,188 @@
+//! Raft status as this node sees it: a summary of openraft's metrics that rarely changes.
+//!
+//! The leader is a hint, at most one node timeout old: a follower has heard it, or a quorum has answered it.
+//! Decisions that must be right need [`super::Consensus::confirm`].
+//!
+//! openraft checks its timers five times for each heartbeat. That would be most of the wake-ups of an idle node. So its
+//! tick only runs while an election may be due: none is before the leader has been silent for its lease. Otherwise the
+//! task here sends the leader's heartbeats.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant, ServerState};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use larder_cluster::generation::{Generation, Term};
+use larder_cluster::id::NodeId;
+
+use super::Timing;
+use super::storage::RaftStorage;
+use super::types::{Metrics, Raft};
+
+/// Raft status of this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RaftStatus {
+    /// See [`super::Consensus::recover`].
+    pub generation: Generation,
+    /// A node leads at most once in each generation and term.
+    pub term: Term,
+    /// `None` while no leader is heard.
+    pub leader: Option<NodeId>,
+    /// This node is the leader, and a quorum answers it.
+    pub is_leader: bool,
+    pub is_voter: bool,
+    /// Ascending. During a change of voters, the old and the new ones.
+    pub voters: Vec<NodeId>,
+    /// Nodes that receive the log and do not vote, ascending.
+    pub learners: Vec<NodeId>,
+    /// Voters are being replaced. A commit then needs a majority of the old voters and one of the new voters.
+    pub is_joint: bool,
+    /// This node does not know yet that the present voters are committed, so the former ones may still be needed.
+    pub is_leaving_joint: bool,
+    /// Index of the last entry applied on this node.
+    pub applied_index: u64,
+    /// Reason that this node cannot vote: Raft has stopped, or its state file cannot be written at present.
+    pub failure: Option<String>,
+}
+
+/// Updates `status` and drives the timers of `raft`, until the task is aborted.
+pub(super) fn watch_metrics(
+    raft: &Raft,
+    id: NodeId,
+    generation: Generation,
+    timing: Timing,
+    storage: &RaftStorage,
+    status: &watch::Sender<RaftStatus>,
+    contact: &Arc<Notify>,
+) -> tokio::task::AbortHandle {
+    let mut metrics = raft.metrics();
+    let raft = raft.clone();
+    let contact = Arc::clone(contact);
+    let storage = storage.clone();
+    let status = status.clone();
+    let task = async move {
+        let mut is_heard = false;
+        let mut silence = pin!(sleep(timing.leader_lease()));
+        let mut period = pin!(sleep(timing.heartbeat_pause()));
+        loop {
+            let latest = metrics.borrow_watched().clone();
+            let next = summarize(&latest, id, generation, timing, &storage, is_heard);
+            raft.runtime_config().tick(needs_tick(&latest, &next, id));
+            let is_leader = next.is_leader;
+            let has_learners = !next.learners.is_empty();
+            let failed = latest.running_state.is_err();
+            status.send_if_modified(|status| {
+                let differs = *status != next;
+                log_changes(status, &next, &storage);
+                *status = next;
+                differs
+            });
+            if failed {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = contact.notified() => {
+                    is_heard = true;
+                    silence.set(sleep(timing.leader_lease()));
+                    // A confirmation was a heartbeat to each voter.
+                    if !has_learners {
+                        period.set(sleep(Duration::from_millis(timing.heartbeat_ms())));
+                    }
+                }
+                () = &mut silence, if is_heard => is_heard = false,
+                // No event announces a failure of the storage, so the status is also updated without messages.
+                () = &mut period, if is_leader || !is_heard => {
+                    period.set(sleep(timing.heartbeat_pause()));
+                    if is_leader {
+                        // It fails only if Raft has stopped, which the metrics show.
+                        let _ = raft.trigger().heartbeat().await;
+                    }
+                }
+                changed = metrics.changed() => if changed.is_err() { return },
+            }
+        }
+    };
+    tokio::spawn(task).abort_handle()
+}
+
+/// The voters, ascending, if this node has applied its whole log and they are not being replaced.
+pub(super) fn settled_voters(raft: &Raft, storage: &RaftStorage) -> Option<Vec<NodeId>> {
+    let metrics = raft.metrics().borrow_watched().clone();
+    // The metrics may lag behind an acknowledgement, but the storage does not.
+    let stored = storage.read(|state| {
+        state.last_log_id().max(state.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id))
+    });
+    let membership = &metrics.membership_config;
+    let is_settled = metrics.running_state.is_ok()
+        && stored.max(*membership.log_id()) <= metrics.last_applied
+        && membership.get_joint_config().len() == 1;
+    let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+    is_settled.then(|| voters.into_iter().collect())
+}
+
+/// Logs the changes of the leader, and a failure.
+fn log_changes(before: &RaftStatus, now: &RaftStatus, storage: &RaftStorage) {
+    match (before.leader, now.leader) {
+        (Some(was), None) if now.is_voter => {
+            tracing::debug!("lost contact with the raft leader, node {}", was.short());
+        }
+        (was, Some(is)) if was != Some(is) || before.term != now.term => {
+            tracing::debug!("node {} is the raft leader in term {}", is.short(), now.term);
+        }
+        _ => {}
+    }
+    // The storage logs its own failure.
+    if let Some(failure) = &now.failure
+        && storage.failure().is_none()
+    {
+        tracing::error!("raft stopped on this node: {failure}");
+    }
+}
+
+/// Whether this node may have to start an election, or leads without a quorum.
+fn needs_tick(metrics: &Metrics, status: &RaftStatus, id: NodeId) -> bool {
+    // A voter may campaign until its removal is committed. The only voter does so at once.
+    let may_campaign =
+        status.is_voter || metrics.committed_membership_config.voter_ids().any(|voter| voter == id);
+    let needs_leader = status.leader.is_none() || status.voters == [id];
+    !status.is_leader && (metrics.state == ServerState::Leader || may_campaign && needs_leader)
+}
+
+fn summarize(
+    metrics: &Metrics,
+    id: NodeId,
+    generation: Generation,
+    timing: Timing,
+    storage: &RaftStorage,
+    is_heard: bool,
+) -> RaftStatus {
+    let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
+    let learners = metrics.membership_config.membership().learner_ids().collect();
+    let running = metrics.running_state.is_ok();
+    let alone = voters.len() == 1 && voters.contains(&id);
+    let answered = metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= timing.node_timeout());
+    let is_leader = running && metrics.state == ServerState::Leader && (alone || answered);
+    let failure = metrics.running_state.as_ref().err().map(ToString::to_string).or_else(|| storage.failure());
+    RaftStatus {
+        generation,
+        term: Term(metrics.current_term),
+        leader: match metrics.current_leader {
+            Some(leader) if leader == id => is_leader.then_some(id),
+            leader => leader.filter(|_| running && is_heard),
+        },
+        is_leader,
+        is_voter: running && voters.contains(&id),
+        voters: voters.into_iter().collect(),
+        learners,
+        is_joint: metrics.membership_config.get_joint_config().len() > 1,
+        is_leaving_joint: metrics.committed_membership_config.get_joint_config().len() > 1,
+        applied_index: metrics.last_applied.map_or(0, |applied| applied.index),
+        failure,
+    }
+}

@@ -1,0 +1,360 @@
+//! Raft storage of a voter: log, vote and snapshot, in memory and in the state file of the data directory.
+//!
+//! openraft relies on votes, log entries and received snapshots after a crash. They are in the file before
+//! they are acknowledged. The commit index and the purged entries follow from them, and are written together
+//! with the next of them. One task at a time writes the file, outside the runtime's thread. The file always
+//! holds the state of one moment, and concurrent writers share a write.
+//!
+//! A write that fails is repeated until it succeeds, because a full disk gets free space again. The voter
+//! acknowledges nothing in that time.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
+
+use larder_base::format::FormatLevels;
+use larder_base::limits::RAFT_MESSAGE_MAX_BYTES;
+use larder_base::lock::Mutex;
+use larder_cluster::generation::Generation;
+use larder_cluster::id::NodeId;
+use larder_cluster::slot_table::SlotTable;
+
+use super::types::{Entry, LogId, TypeConfig, Vote};
+use crate::state_file::{StateFile, StateFileError, StoredSnapshot, StoredState, encode};
+
+/// Pause before a failed write is repeated.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// Raft storage of a node; clones share it. Like a disk, it outlives the [`super::Consensus`] that uses it.
+#[derive(Clone)]
+pub struct RaftStorage {
+    shared: Arc<Shared>,
+}
+
+/// The thread that writes the state file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteMode {
+    /// A thread for blocking work, because a disk is slow.
+    Background,
+    /// The calling thread: in a simulation no other thread may affect the timing.
+    Blocking,
+}
+
+struct Shared {
+    /// The state and the number of changes to it.
+    state: Mutex<(StoredState, u64)>,
+    file: Option<(Arc<StateFile>, WriteMode)>,
+    /// Number of the last change in the file. Locked during a write.
+    flushed_change: tokio::sync::Mutex<u64>,
+    failure: Mutex<Option<String>>,
+}
+
+impl RaftStorage {
+    /// Creates a storage without a file, for the node `node`.
+    pub fn in_memory(node: NodeId) -> Self {
+        Self::new(StoredState { node, incarnation: 1, ..StoredState::default() }, None)
+    }
+
+    /// Opens a data directory and locks it for the lifetime of the storage. Blocks, so call it only at
+    /// startup.
+    ///
+    /// `new_id` becomes the node id if the directory has none.
+    ///
+    /// # Errors
+    /// The directory or its state file cannot be used. The text says what to do.
+    pub(super) fn open_directory(
+        dir: &Path,
+        writing: WriteMode,
+        known: FormatLevels,
+        new_id: NodeId,
+        incarnation_min: u64,
+    ) -> Result<Self, StateFileError> {
+        let (file, stored) = StateFile::open(dir, known)?;
+        let mut state = stored.unwrap_or_else(|| StoredState {
+            level: known.oldest,
+            node: new_id,
+            ..StoredState::default()
+        });
+        state.incarnation = incarnation_min.max(state.incarnation + 1);
+        file.write(&encode(&state)?)?;
+        Ok(Self::new(state, Some((Arc::new(file), writing))))
+    }
+
+    fn new(state: StoredState, file: Option<(Arc<StateFile>, WriteMode)>) -> Self {
+        Self {
+            shared: Arc::new(Shared {
+                state: Mutex::new((state, 0)),
+                file,
+                flushed_change: tokio::sync::Mutex::new(0),
+                failure: Mutex::new(None),
+            }),
+        }
+    }
+
+    /// The node id and the incarnation of this process.
+    pub fn identity(&self) -> (NodeId, u64) {
+        self.read(|state| (state.node, state.incarnation))
+    }
+
+    /// The Raft generation that the log belongs to.
+    pub(super) fn generation(&self) -> Generation {
+        self.read(|state| state.generation)
+    }
+
+    pub(super) fn read<T>(&self, look: impl FnOnce(&StoredState) -> T) -> T {
+        look(&self.shared.state.lock().0)
+    }
+
+    /// Changes the state in memory. Returns the number of the change, for [`Self::flush`].
+    ///
+    /// # Errors
+    /// The storage is in a later generation, so the caller must not write any more.
+    fn modify(&self, generation: Generation, change: impl FnOnce(&mut StoredState)) -> io::Result<u64> {
+        let mut guard = self.shared.state.lock();
+        let (state, count) = &mut *guard;
+        if state.generation != generation {
+            return Err(io::Error::other("a later generation has replaced this one"));
+        }
+        change(state);
+        *count += 1;
+        Ok(*count)
+    }
+
+    /// Discards log, vote and snapshot, and starts `generation` without them. With a table, this node becomes
+    /// the only voter and the table is committed. The file keeps the old state until the new state is
+    /// complete.
+    pub(super) async fn begin_generation(&self, generation: Generation, table: Option<SlotTable>) {
+        let count = {
+            let mut guard = self.shared.state.lock();
+            let (state, count) = &mut *guard;
+            let mut next = StoredState {
+                level: state.level,
+                node: state.node,
+                incarnation: state.incarnation,
+                generation,
+                ..StoredState::default()
+            };
+            if let Some(table) = table {
+                next.become_only_voter(table);
+            }
+            *state = next;
+            *count += 1;
+            *count
+        };
+        self.flush(count).await
+    }
+
+    /// Writes the file at this format level from now on, unless it has a higher one.
+    pub(super) async fn raise_level(&self, level: u16) {
+        if self.read(|state| state.level < level)
+            && let Ok(count) = self.modify(self.generation(), |state| state.level = level)
+        {
+            self.flush(count).await;
+        }
+    }
+
+    /// Waits until the file contains change `count`. Returns at once if there is no file.
+    async fn flush(&self, count: u64) {
+        let Some((file, writing)) = &self.shared.file else { return };
+        let mut written = self.shared.flushed_change.lock().await;
+        while *written < count {
+            let (bytes, holds) = {
+                let guard = self.shared.state.lock();
+                (encode(&guard.0), guard.1)
+            };
+            let file = Arc::clone(file);
+            let write = move || file.write(&bytes?);
+            let result = if *writing == WriteMode::Blocking { write() } else { run_blocking(write).await };
+            let failure = result.err().map(|error| error.to_string());
+            let earlier = std::mem::replace(&mut *self.shared.failure.lock(), failure.clone());
+            match (earlier, &failure) {
+                (None, Some(error)) => tracing::error!("this node cannot vote until it can write {error}"),
+                (Some(_), None) => tracing::info!("this node can write its state file and vote again"),
+                _ => {}
+            }
+            match failure {
+                Some(_) => tokio::time::sleep(RETRY).await,
+                None => *written = holds,
+            }
+        }
+    }
+
+    /// The error of the last write, if it has failed.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.shared.failure.lock().clone()
+    }
+
+    /// The log of the current generation, for openraft.
+    pub(super) fn log(&self) -> RaftLog {
+        RaftLog { storage: self.clone(), generation: self.generation() }
+    }
+
+    /// Stores a snapshot in memory. The next write saves it.
+    pub(super) fn store_snapshot(&self, generation: Generation, snapshot: StoredSnapshot) -> io::Result<u64> {
+        self.modify(generation, |state| state.snapshot = Some(snapshot))
+    }
+
+    /// Stores a snapshot, and waits until the file contains it.
+    pub(super) async fn store_snapshot_durably(
+        &self,
+        generation: Generation,
+        snapshot: StoredSnapshot,
+    ) -> io::Result<()> {
+        let count = self.store_snapshot(generation, snapshot)?;
+        self.flush(count).await;
+        Ok(())
+    }
+}
+
+/// The log of one generation.
+#[derive(Clone)]
+pub struct RaftLog {
+    storage: RaftStorage,
+    generation: Generation,
+}
+
+/// Runs a write of the state file on another thread. A panic continues in the caller.
+async fn run_blocking<R: Send + 'static>(write: impl FnOnce() -> R + Send + 'static) -> R {
+    match tokio::task::spawn_blocking(write).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this task, too.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+impl RaftLogReader<TypeConfig> for RaftLog {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, io::Error> {
+        Ok(self.storage.read(|state| {
+            let from = match range.start_bound() {
+                Bound::Included(index) => *index,
+                Bound::Excluded(index) => index.saturating_add(1),
+                Bound::Unbounded => 0,
+            };
+            let skipped = usize::try_from(from.saturating_sub(state.first_index())).unwrap_or(usize::MAX);
+            let entries = state.log.iter().skip(skipped);
+            entries.take_while(|entry| range.contains(&entry.log_id.index)).cloned().collect()
+        }))
+    }
+
+    /// The entries of one message. A change of settings may fill half of it.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let mut entries = self.try_get_log_entries(start..end).await?;
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            bytes += postcard::to_allocvec(entry).map_or(0, |encoded| encoded.len());
+            bytes <= RAFT_MESSAGE_MAX_BYTES / 2
+        };
+        let count = entries.iter().take_while(fits).count();
+        entries.truncate(count.max(1));
+        Ok(entries)
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        Ok(self.storage.read(|state| state.vote))
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for RaftLog {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        Ok(self
+            .storage
+            .read(|state| LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() }))
+    }
+
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let count = self.storage.modify(self.generation, |state| state.vote = Some(*vote))?;
+        self.storage.flush(count).await;
+        Ok(())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        self.storage.modify(self.generation, |state| state.committed = committed).map(|_| ())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        // Committed entries are in the log or in the snapshot, so the file cannot know of later ones.
+        Ok(self.storage.read(|state| state.committed.min(state.last_log_id())))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut follows = true;
+        let count = self.storage.modify(self.generation, |state| {
+            let next = state.first_index() + state.log.len() as u64;
+            for (index, entry) in (next..).zip(entries) {
+                follows &= entry.log_id.index == index;
+                state.log.push(entry);
+            }
+        })?;
+        if !follows {
+            return Err(io::Error::other("the entries do not follow the log"));
+        }
+        if self.storage.shared.file.is_none() {
+            callback.io_completed(Ok(()));
+            return Ok(());
+        }
+        // A separate task: the leader replicates the entries while its own disk writes.
+        let storage = self.storage.clone();
+        tokio::spawn(async move {
+            storage.flush(count).await;
+            callback.io_completed(Ok(()));
+        });
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+        self.storage
+            .modify(self.generation, |state| {
+                let next = last.map_or(0, |last| last.index + 1);
+                let stays = next.saturating_sub(state.first_index());
+                state.log.truncate(usize::try_from(stays).unwrap_or(usize::MAX));
+            })
+            .map(|_| ())
+    }
+
+    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+        self.storage
+            .modify(self.generation, |state| {
+                state.log.retain(|entry| entry.log_id.index > upto.index);
+                state.purged = state.purged.max(Some(upto));
+            })
+            .map(|_| ())
+    }
+}
+
+/// Stores the applied table as a snapshot, so that older log entries can be dropped.
+pub struct TableSnapshotBuilder {
+    pub(super) storage: RaftStorage,
+    pub(super) generation: Generation,
+    pub(super) snapshot: StoredSnapshot,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for TableSnapshotBuilder {
+    type SnapshotData = Box<SlotTable>;
+
+    async fn build_snapshot(&mut self) -> Result<crate::state_machine::RaftSnapshot, io::Error> {
+        // Not flushed: the log in the file still reaches back far enough. The write that drops old entries
+        // also saves the snapshot.
+        self.storage.store_snapshot(self.generation, self.snapshot.clone())?;
+        Ok(crate::state_machine::to_raft_snapshot(self.snapshot.clone()))
+    }
+}

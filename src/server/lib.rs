@@ -1,0 +1,202 @@
+//! Server: sockets, tasks and timers for clients. The worker that owns a connection executes its commands in
+//! place. This layer does not know what a command means.
+//!
+//! Threads: one accepts connections and runs the shutdown, `threads` workers serve clients, one runs long
+//! scripts, and one does the periodic work.
+//!
+//! - [`net`]: listeners, client sockets, the HTTP port, and the limit of file descriptors.
+//! - [`worker`]: a thread with its runtime and connections.
+//! - [`timer`]: the thread for periodic work, which lets idle workers sleep.
+//! - [`balance`]: moves busy connections from a loaded worker to an idle one.
+//! - [`connection`]: reads requests, executes them and writes replies.
+//! - [`gateway`]: forwards requests to other nodes, for clients without cluster support.
+//! - [`pubsub_delivery`]: delivers messages published on other nodes.
+//! - [`script_thread`]: runs long scripts.
+//! - [`replacement`]: replaces a worker's thread that a script holds.
+//! - [`threads`]: the threads and their end.
+//! - [`shutdown`]: signals, the final drain, and the end of all connections.
+//! - [`yield_task`]: cooperative yielding between tasks.
+
+pub mod balance;
+pub mod connection;
+pub mod gateway;
+pub mod net;
+pub mod pubsub_delivery;
+pub mod replacement;
+pub mod script_thread;
+pub mod shutdown;
+pub mod threads;
+pub mod timer;
+pub mod worker;
+pub mod yield_task;
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+
+use anyhow::Context;
+use tokio::runtime::Builder;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tracing::{error, info};
+
+use crate::net::listener::{Acceptor, BoundListener};
+use crate::replacement::InheritedState;
+use crate::threads::Threads;
+use crate::worker::{WorkerConfig, WorkerHandle};
+use larder_base::limits::HANDOFF_MAX;
+use larder_base::lock::Mutex;
+use larder_config::Config;
+use larder_hub::Hub;
+use larder_hub::mailboxes::persistence::Ending;
+use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+
+/// Running server. Dropping it stops all threads and waits for them.
+pub struct Server {
+    hub: Arc<Hub>,
+    local_addrs: Vec<SocketAddr>,
+    /// The accepting thread. It ends after the others, or leaves them behind.
+    acceptor: Threads,
+    threads: Arc<Threads>,
+    kept_listeners: Arc<Mutex<Vec<TcpListener>>>,
+}
+
+impl Server {
+    /// Binds all addresses for which it has no `inherited` socket, and starts the threads. On error nothing is running,
+    /// and the message is a single line.
+    pub fn start(hub: Arc<Hub>, config: &Config, inherited: Vec<TcpListener>) -> anyhow::Result<Self> {
+        net::fd_limit::ensure_limit(&hub)?;
+        let bound = net::listener::bind(config, inherited)?;
+        let address =
+            if config.prefers_tls_port() { BoundListener::tls_address } else { BoundListener::address };
+        let local_addrs: Vec<SocketAddr> = bound.iter().filter_map(address).collect();
+        if let Some(first) = local_addrs.first() {
+            hub.process.client_port.get_or_init(|| first.port());
+        }
+        let threads = Arc::new(Threads::new(Arc::clone(&hub)));
+        let acceptor = Threads::new(Arc::clone(&hub));
+        let server = Self { hub, local_addrs, acceptor, threads, kept_listeners: Arc::default() };
+        // If a thread fails to start, dropping the server stops the others.
+        server.start_threads(bound).context("cannot start a thread")?;
+        Ok(server)
+    }
+
+    fn start_threads(&self, bound: Vec<BoundListener>) -> io::Result<()> {
+        let (stop, stopped) = watch::channel(false);
+        let (resumed, resumptions) = sync_channel(1);
+        let (senders, queues): (Vec<_>, Vec<_>) =
+            self.hub.stats.workers.iter().map(|_| mpsc::channel(HANDOFF_MAX)).unzip();
+        let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
+        for (index, queue) in queues.into_iter().enumerate() {
+            let config = WorkerConfig {
+                index,
+                hub: Arc::clone(&self.hub),
+                workers: Arc::clone(&workers),
+                queue,
+                resumed: resumed.clone(),
+                stop: stopped.clone(),
+                threads: Arc::clone(&self.threads),
+                inherited: InheritedState::default(),
+            };
+            self.threads.spawn(format!("larder-{index}"), move || worker::run(config))?;
+        }
+        let hub = Arc::clone(&self.hub);
+        let handles = Arc::clone(&workers);
+        self.threads.spawn("larder-timer".to_owned(), move || {
+            timer::run(&hub, &handles, &resumptions, &stopped);
+            Ok(())
+        })?;
+        let hub = Arc::clone(&self.hub);
+        let requests = self.hub.scripting.running.open_offload_queue();
+        self.threads.spawn("larder-scripts".to_owned(), move || {
+            script_thread::run(hub, requests);
+            Ok(())
+        })?;
+        let hub = Arc::clone(&self.hub);
+        let kept = Arc::clone(&self.kept_listeners);
+        let threads = Arc::clone(&self.threads);
+        self.acceptor.spawn("larder-accept".to_owned(), move || {
+            let mut drained_since_ns = hub.clock.mono_ns();
+            let outcome = accept(&hub, bound, &kept, &workers, &mut drained_since_ns);
+            stop.send_replace(true);
+            hub.scripting.running.close_offload_queue();
+            shutdown::wait_for_threads(&hub, &threads, drained_since_ns);
+            outcome
+        })
+    }
+
+    /// TCP addresses of the client port, in the order of `bind`. It is `tls-port` if only that serves, or
+    /// if a cluster announces it.
+    pub fn local_addrs(&self) -> &[SocketAddr] {
+        &self.local_addrs
+    }
+
+    /// Waits until the server has stopped. Before an upgrade, it returns the TCP listeners. They stay open, so that new
+    /// connections wait in their backlogs.
+    pub fn wait(self) -> Vec<TcpListener> {
+        self.acceptor.join();
+        std::mem::take(&mut self.kept_listeners.lock())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if !self.acceptor.is_empty() || !self.threads.is_empty() {
+            self.hub.shutdown_signal.request(ShutdownMode::Immediate, "failed start");
+            self.hub.scripting.running.close_offload_queue();
+            self.acceptor.join();
+            self.threads.join();
+        }
+    }
+}
+
+/// Runs the accepting thread: accepts connections until a shutdown, then closes them. If the shutdown is aborted
+/// in time, it binds the listeners again and continues. `drained_since_ns` gets the time at which it began to close them.
+fn accept(
+    hub: &Arc<Hub>,
+    mut bound: Vec<BoundListener>,
+    kept: &Mutex<Vec<TcpListener>>,
+    workers: &Arc<[WorkerHandle]>,
+    drained_since_ns: &mut u64,
+) -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
+    runtime.block_on(async {
+        let addresses: Vec<SocketAddr> = bound.iter().filter_map(BoundListener::address).collect();
+        loop {
+            let mut acceptors = JoinSet::new();
+            let mut duplicates: Vec<TcpListener> =
+                bound.iter().filter_map(BoundListener::duplicate).collect();
+            for listener in bound {
+                acceptors.spawn(Acceptor::new(Arc::clone(hub), Arc::clone(workers)).run(listener));
+            }
+            let links = hub.cluster.gateway_links.listen();
+            acceptors.spawn(Acceptor::new(Arc::clone(hub), Arc::clone(workers)).run_links(links));
+            let outcome = tokio::select! {
+                () = hub.shutdown_signal.wait_requested(ShutdownMode::Graceful) => Ok(()),
+                Some(Ok(Err(error))) = acceptors.join_next() => Err(error),
+            };
+            if outcome.is_ok() {
+                info!("shutting down ({})", hub.shutdown_signal.source());
+                shutdown::leave_cluster(hub).await;
+            }
+            acceptors.shutdown().await;
+            duplicates.retain(|_| matches!(hub.persistence.status().ending, Ending::Upgrade { .. }));
+            if outcome.is_err() {
+                hub.shutdown_signal.request(ShutdownMode::Immediate, "failed listener");
+            }
+            *drained_since_ns = hub.clock.mono_ns();
+            if shutdown::drain(hub).await {
+                *kept.lock() = duplicates;
+                return outcome;
+            }
+            drop(duplicates);
+            info!("shutdown aborted; accepting connections again");
+            bound = net::listener::rebind(&addresses, &hub.config.load()).unwrap_or_else(|reason| {
+                error!("{reason:#}; shutting down");
+                hub.shutdown_signal.request(ShutdownMode::Graceful, "failed listener");
+                Vec::new()
+            });
+        }
+    })
+}
