@@ -8,7 +8,7 @@
 #
 # All nodes are alike: they find each other by the service's name, share the slots out, and give them back when they are
 # stopped. Set the variables below in the environment or in a file `.env` beside this one. Every other parameter of
-# config/README.md works as a variable in `x-environment`, too. The guide is config/guides/compose.md.
+# config/README.md works as a variable in `x-environment`, too. The guide is docs/guides/compose.md.
 #
 # `docker compose --profile monitoring ... up` starts Prometheus (http://localhost:9090) and Grafana
 # (http://localhost:3000) beside it; what they show is in the folders prometheus and grafana.

@@ -47,6 +47,6 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           version=${GITHUB_REF_NAME#v}
-          awk -v head="## $version" '/^## / { inside = ($0 == head); next } inside' .github/CHANGELOG.md >"$RUNNER_TEMP/notes"
+          awk -v head="## $version" '/^## / { inside = ($0 == head); next } inside' docs/CHANGELOG.md >"$RUNNER_TEMP/notes"
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Larder $version" \
             --notes-file "$RUNNER_TEMP/notes" "target/release-$version"/*

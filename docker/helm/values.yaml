@@ -1,4 +1,4 @@
-# The values of the chart. config/guides/kubernetes.md shows them by task.
+# The values of the chart. docs/guides/kubernetes.md shows them by task.
 
 # Number of pods. Three or more survive the failure of one. With 0, the keys stay in the volumes.
 replicas: 3

@@ -173,7 +173,7 @@ fn redis_cli_imports_into_a_cluster() {
     assert_equal(&cluster_contents(&cluster), &contents(&mut redis.connect(), 1));
 }
 
-/// Uses the settings in `config/guides/redis.md`.
+/// Uses the settings in `docs/guides/redis.md`.
 #[test]
 #[ignore = "nightly: it needs redis-shake, which no package registry has"]
 fn redis_shake_copies_through_the_gateway() {
@@ -185,7 +185,7 @@ fn redis_shake_copies_through_the_gateway() {
     let cluster = Cluster::start(2, &["--gateway-port", "6380"]);
     let (_dir, dir) = directory();
     cluster.wait_ok();
-    let page = crate::support::pages::read("config/guides/redis.md");
+    let page = crate::support::pages::read("docs/guides/redis.md");
     let settings =
         page.split("```toml\n").find(|block| block.starts_with("[sync_reader]")).expect("the settings");
     let settings =

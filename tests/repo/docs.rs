@@ -91,14 +91,14 @@ fn parameters_are_as_in_the_table() {
 
 #[test]
 fn commands_are_as_in_the_table() {
-    hold("config/reference/commands.md", "commands", &families::table().markdown());
+    hold("docs/reference/commands.md", "commands", &families::table().markdown());
 }
 
 /// One test for both tables, because two tests that update one page would undo each other's change.
 #[test]
 fn metrics_and_alerts_are_as_in_the_catalogue_and_the_rules() {
-    hold("config/reference/metrics.md", "metrics", &metrics_table());
-    hold("config/reference/metrics.md", "alerts", &alerts_table());
+    hold("docs/reference/metrics.md", "metrics", &metrics_table());
+    hold("docs/reference/metrics.md", "alerts", &alerts_table());
 }
 
 fn metrics_table() -> String {

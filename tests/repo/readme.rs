@@ -19,29 +19,29 @@ use support::tool;
 const ON_A_SERVER: [&str; 10] = [
     FRONT_PAGE,
     "config/README.md",
-    "config/guides/size.md",
-    "config/guides/monitor.md",
-    "config/guides/troubleshoot.md",
-    "config/reference/cache-commands.md",
-    "config/reference/cli.md",
-    "config/reference/commands.md",
+    "docs/guides/size.md",
+    "docs/guides/monitor.md",
+    "docs/guides/troubleshoot.md",
+    "docs/reference/cache-commands.md",
+    "docs/reference/cli.md",
+    "docs/reference/commands.md",
     "tests/bench/README.md",
     guide::PAGE,
 ];
 /// Its first block forms the cluster from which other pages continue.
-const CLUSTER: &str = "config/guides/cluster.md";
+const CLUSTER: &str = "docs/guides/cluster.md";
 /// Pages that continue from that block, and leave its nodes running.
 const ON_A_CLUSTER: [&str; 3] =
-    ["config/guides/clients.md", "config/guides/upgrade.md", "config/guides/backup.md"];
-const FAILURES: &str = "config/guides/failures.md";
-const REDIS: &str = "config/guides/redis.md";
-const SECURITY: &str = "config/guides/security.md";
+    ["docs/guides/clients.md", "docs/guides/upgrade.md", "docs/guides/backup.md"];
+const FAILURES: &str = "docs/guides/failures.md";
+const REDIS: &str = "docs/guides/redis.md";
+const SECURITY: &str = "docs/guides/security.md";
 /// Pages whose commands the test programs in tests/ops run.
 const ELSEWHERE: [&str; 5] = [
-    "config/guides/compose.md",
-    "config/guides/install.md",
-    "config/guides/kubernetes.md",
-    "config/guides/systemd.md",
+    "docs/guides/compose.md",
+    "docs/guides/install.md",
+    "docs/guides/kubernetes.md",
+    "docs/guides/systemd.md",
     "docker/README.md",
 ];
 /// The block that tests/cluster/e2e/demo.rs runs. It runs until Ctrl-C.

@@ -1,4 +1,4 @@
-//! The steps of `config/guides/security.md` that replace password, certificate and cluster secret, under load.
+//! The steps of `docs/guides/security.md` that replace password, certificate and cluster secret, under load.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

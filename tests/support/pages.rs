@@ -39,7 +39,7 @@ pub fn files(folder: &str, ending: &str) -> Vec<String> {
 
 /// All pages of the documentation.
 pub fn all_pages() -> Vec<String> {
-    let folders = ["config", "docker", "src", "tests"];
+    let folders = ["config", "docker", "docs", "src", "tests"];
     iter::once(FRONT_PAGE.to_owned()).chain(folders.iter().flat_map(|folder| files(folder, ".md"))).collect()
 }
 

@@ -5,7 +5,7 @@
 # error or a short burst never fires it. An alert about one node has the label `node`, with the name of that node.
 #
 # The summary says what is wrong, and the description what to do next. The summaries make up the table in
-# config/reference/metrics.md. Durations are whole minutes: tests/ops/monitoring runs the same rules 60 times faster with real clusters.
+# docs/reference/metrics.md. Durations are whole minutes: tests/ops/monitoring runs the same rules 60 times faster with real clusters.
 
 groups:
   - name: larder-failures

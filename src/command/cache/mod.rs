@@ -1,4 +1,4 @@
-//! The commands that Redis lacks, for the needs of a cache. `config/reference/cache-commands.md` is their reference.
+//! The commands that Redis lacks, for the needs of a cache. `docs/reference/cache-commands.md` is their reference.
 //!
 //! - `lease`: GETLEASE and UNLEASE, which choose the client that loads a key.
 //! - `guard`: the reads under GUARD, which do that for unchanged clients.

@@ -1,4 +1,4 @@
-//! State that decides who may do what, and the records of it. `config/guides/security.md` is the operator's guide.
+//! State that decides who may do what, and the records of it. `docs/guides/security.md` is the operator's guide.
 //!
 //! ```text
 //! entrance   who may connect

@@ -1,4 +1,4 @@
-//! Gateway: a cluster proxy for clients without cluster support. `config/reference/gateway.md` defines its behaviour.
+//! Gateway: a cluster proxy for clients without cluster support. `docs/reference/gateway.md` defines its behaviour.
 //!
 //! If this node has all keys of a request, the connection that read it executes it in place, as fast as on the
 //! client port. Other requests go to a [`Pipeline`], which keeps the order of the replies.

@@ -1,4 +1,4 @@
-//! The commands of config/guides/compose.md, unchanged and in order.
+//! The commands of docs/guides/compose.md, unchanged and in order.
 
 use super::support::cluster::PATIENT_TIMEOUT_MS;
 use super::support::docker::{Engine, IMAGE, build_options, compose_program, path, with_engine};
@@ -31,7 +31,7 @@ fn its_commands_work() {
         return;
     }
     with_engine("readme::its_commands_work", |engine| {
-        let page = pages::read("config/guides/compose.md");
+        let page = pages::read("docs/guides/compose.md");
         let mut printed = String::new();
         let mut failed = None;
         // Continue after a failure, because the last blocks remove the containers.

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-const GUIDE: &str = "config/guides/kubernetes.md";
+const GUIDE: &str = "docs/guides/kubernetes.md";
 /// Supported Kubernetes releases: the oldest one, and a recent one.
 const RELEASES: [&str; 2] = ["1.30.0", "1.34.0"];
 /// Seconds between the longest shutdown and the end of the grace period.

@@ -1,4 +1,4 @@
-//! The commands of config/guides/install.md and systemd.md, in a Docker engine and on hosts with a fresh Debian.
+//! The commands of docs/guides/install.md and systemd.md, in a Docker engine and on hosts with a fresh Debian.
 
 use super::super::support::docker::{IMAGE, build_options, build_with, path, with_engine};
 use super::super::support::namespaces::Network;
@@ -7,8 +7,8 @@ use super::super::support::server::wait_until;
 use super::debian::{self, Host, REPOSITORY};
 use super::{VERSION, assert_contains, bash, build_packages};
 
-const INSTALL: &str = "config/guides/install.md";
-const SYSTEMD: &str = "config/guides/systemd.md";
+const INSTALL: &str = "docs/guides/install.md";
+const SYSTEMD: &str = "docs/guides/systemd.md";
 
 /// The `sh` blocks of a page. The pattern that takes them has a name for each, so no new block is left out.
 #[track_caller]

@@ -108,7 +108,7 @@ fn the_package_is_complete_and_its_unit_is_hardened() {
 
 #[test]
 fn a_release_needs_the_clean_commit_of_its_tag() {
-    let repository = repository_with("Cargo.toml docker/release .github");
+    let repository = repository_with("Cargo.toml docker/release docs");
     let assert_refused = |script: &str, reason: &str| {
         let finished = tool::run(bash(repository.path(), script).env("TAG", format!("v{VERSION}")), b"");
         assert!(
@@ -123,7 +123,7 @@ fn a_release_needs_the_clean_commit_of_its_tag() {
     assert_refused("git tag $TAG && touch new && docker/release $TAG", "the working tree has changes");
     assert_refused("rm new && DOCKER_HOST=unix:///none docker/release $TAG", "no Docker engine answers");
     assert_refused(
-        ": >.github/CHANGELOG.md && git commit -qam second && docker/release $TAG",
+        ": >docs/CHANGELOG.md && git commit -qam second && docker/release $TAG",
         "another commit",
     );
     assert_refused("git tag --force $TAG && docker/release $TAG", "has no section");
@@ -133,7 +133,7 @@ fn a_release_needs_the_clean_commit_of_its_tag() {
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_release_has_all_its_files() {
     with_engine("release::a_release_has_all_its_files", |engine| {
-        let repository = repository_with("Cargo.* LICENSE .cargo .github .gitignore docker src tests");
+        let repository = repository_with("Cargo.* LICENSE .cargo .github .gitignore docker docs src tests");
         let script = format!(
             "git tag v{VERSION}
             docker/release v{VERSION} --arch {ARCH} --of {ARCH}='{LARDER}'

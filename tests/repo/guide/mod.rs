@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-pub const PAGE: &str = "config/guides/caching.md";
+pub const PAGE: &str = "docs/guides/caching.md";
 const GATEWAY_PORT: u16 = 6380;
 /// The flags that the guide recommends.
 const FLAGS: &[&str] = &["--guard", "yes", "--prefix-rule", "page: REFRESH yes JITTER 10"];

@@ -33,6 +33,7 @@ const TOP_LEVEL: &[&str] = &[
     "README.md",
     "config",
     "docker",
+    "docs",
     "src",
     "tests",
     ".git",
