@@ -16,13 +16,14 @@ use support::server::Server;
 use support::tool;
 
 /// Pages whose commands need one server.
-const ON_A_SERVER: [&str; 10] = [
+const ON_A_SERVER: [&str; 11] = [
     FRONT_PAGE,
     "config/README.md",
     "docs/guides/size.md",
     "docs/guides/monitor.md",
     "docs/guides/troubleshoot.md",
     "docs/reference/cache-commands.md",
+    "docs/reference/limits.md",
     "docs/reference/cli.md",
     "docs/reference/commands.md",
     "tests/bench/README.md",
@@ -31,8 +32,13 @@ const ON_A_SERVER: [&str; 10] = [
 /// Its first block forms the cluster from which other pages continue.
 const CLUSTER: &str = "docs/guides/cluster.md";
 /// Pages that continue from that block, and leave its nodes running.
-const ON_A_CLUSTER: [&str; 3] =
-    ["docs/guides/clients.md", "docs/guides/upgrade.md", "docs/guides/backup.md"];
+const ON_A_CLUSTER: [&str; 5] = [
+    "docs/guides/clients.md",
+    "docs/guides/upgrade.md",
+    "docs/guides/backup.md",
+    "docs/reference/gateway.md",
+    "docs/reference/cluster.md",
+];
 const FAILURES: &str = "docs/guides/failures.md";
 const REDIS: &str = "docs/guides/redis.md";
 const SECURITY: &str = "docs/guides/security.md";
@@ -160,6 +166,7 @@ fn commands_on_a_server_work() {
     let printed = run(&commands(&ON_A_SERVER), PATIENT_MS);
     assert_printed(&printed, &["loading /home\n", "loading /news\n", "mem_bytes_per_entry:", "PONG\n"]);
     assert_printed(&printed, &["1\nhello\ngreeting\n", "grace\n95\n", "GET: ", "queue:\n"]);
+    assert_printed(&printed, &["\nstale\n1.08\n", "keys with EVICT no use more than 50%"]);
 }
 
 #[test]
@@ -177,6 +184,7 @@ fn commands_that_operate_a_cluster_work() {
 fn commands_for_clients_upgrades_and_backups_work() {
     let printed = run(&on_a_cluster(&ON_A_CLUSTER), PATIENT_MS);
     assert_printed(&printed, &["1\n2\n3\n", "urgent\njob:1\n", "imported 4 keys\nhello\n", "ada\n"]);
+    assert_printed(&printed, &["QUEUED\n1\n1\n", "maxmemory-policy\n"]);
     // The single server, and three nodes.
     assert_eq!(printed.matches("upgraded to larder").count(), 4, "{printed}");
 }
