@@ -1,11 +1,6 @@
 //! Composes the server from its modules and runs it.
 //!
-//! - [`cluster`]: starts the cluster node
-//! - `cluster_losses`: keeps the cluster's losses and numbers of keys in `dir`
-//! - `cluster_rules`: keeps the cluster's prefix rules in `dir`
-//! - `cluster_secret`: checks the secrets of the cluster, and reloads them
-//! - `cluster_snapshot`: reports the progress of a node's snapshot, and removes or keeps the file after the load
-//! - `cluster_users`: keeps the cluster's users in `dir`
+//! - [`cluster`]: starts the cluster node, and keeps its files in `dir`
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
 //! - `overview`: makes the overview for the page and the command line
 //! - `page_access`: decides who may see names on the page
@@ -13,11 +8,6 @@
 //! - `systemd`: tells systemd when the server is ready, and what it waits for
 
 pub mod cluster;
-mod cluster_losses;
-mod cluster_rules;
-mod cluster_secret;
-mod cluster_snapshot;
-mod cluster_users;
 pub mod metrics_endpoint;
 mod overview;
 mod page_access;
@@ -29,7 +19,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-use crate::cluster_snapshot::ProgressReports;
+use crate::cluster::snapshot::ProgressReports;
 use larder_base::clock::Clock;
 use larder_base::rng::Rng;
 use larder_base::text::human_memory;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tracing::{error, info, warn};
 
-use crate::cluster_users;
+use crate::cluster;
 use larder_base::text;
 use larder_command::acl::sources::{self, LocalUsers, NO_CALLER};
 use larder_config::Config;
@@ -57,7 +57,7 @@ pub fn start(hub: &Arc<Hub>, inherited: Option<LocalUsers>) -> anyhow::Result<Sy
     }
     if config.is_clustered() {
         hub.persistence.set(Restriction::Joining, true);
-        cluster_users::load(hub)?;
+        cluster::users::load(hub)?;
     }
     warn_if_open(hub, &config);
     let (sender, requests) = sync_channel(1);

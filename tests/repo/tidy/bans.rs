@@ -102,7 +102,7 @@ const BANS: &[Ban] = &[
         words: &["postcard"],
         within: &["src/"],
         except: &[
-            "src/app/cluster_users.rs",
+            "src/app/cluster/users.rs",
             "src/cluster/saved_node.rs",
             "src/cluster/slot_table/in_sync.rs",
             "src/cluster/slot_table/mod.rs",

@@ -1,4 +1,16 @@
 //! Starts the cluster node on its own threads, and derives its settings from the configuration.
+//!
+//! - `losses`: keeps the cluster's losses and numbers of keys in `dir`
+//! - `rules`: keeps the cluster's prefix rules in `dir`
+//! - `secret`: checks the secrets of the cluster, and reloads them
+//! - `snapshot`: reports the progress of a node's snapshot, and removes or keeps the file after the load
+//! - `users`: keeps the cluster's users in `dir`
+
+mod losses;
+mod rules;
+mod secret;
+pub(crate) mod snapshot;
+pub(crate) mod users;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -10,8 +22,7 @@ use anyhow::{Context, anyhow, bail};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-use crate::cluster_snapshot::LoadedSnapshot;
-use crate::{cluster_losses, cluster_rules, cluster_secret, cluster_users};
+use crate::cluster::snapshot::LoadedSnapshot;
 use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use larder_base::rng::Rng;
 use larder_cluster::saved_node::SavedNode;
@@ -119,7 +130,7 @@ pub fn start(
     let (saved, file) = restored.map(|restored| (restored.node, restored.file)).unzip();
     let loaded = saved.clone().zip(file).map(|(node, file)| LoadedSnapshot::new(hub, node, file));
     let mut settings = NodeConfig { saved, ..settings(config, clients)? };
-    cluster_losses::load(hub);
+    losses::load(hub);
     let (has_no_clients, clients_gone) = oneshot::channel();
     let (report_stop, stopped) = mpsc::sync_channel(1);
     let hub = Arc::clone(hub);
@@ -144,10 +155,10 @@ pub fn start(
             {
                 Ok(node) => {
                     follow_maxmemory(&hub, &node);
-                    cluster_secret::follow_files(&node, listen);
-                    tokio::spawn(cluster_users::save_changes(Arc::clone(&node)));
-                    tokio::spawn(cluster_rules::save_changes(Arc::clone(&node)));
-                    tokio::spawn(cluster_losses::save_changes(Arc::clone(&hub)));
+                    secret::follow_files(&node, listen);
+                    tokio::spawn(users::save_changes(Arc::clone(&node)));
+                    tokio::spawn(rules::save_changes(Arc::clone(&node)));
+                    tokio::spawn(losses::save_changes(Arc::clone(&hub)));
                     drop(report.send(Ok(())));
                     if let Some(loaded) = loaded {
                         tokio::spawn(loaded.release(Arc::clone(&node)));
@@ -220,7 +231,7 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
     let port = peer_port(config, clients)?;
     check_texts(config)?;
     let listen = listen_addresses(config, clients, port)?;
-    let (cluster_secret, accepted_secret) = cluster_secret::keys(config, &listen)?;
+    let (cluster_secret, accepted_secret) = secret::keys(config, &listen)?;
     let known = announced_ips(config, clients, &listen)?;
     let (peer_ip, client_ip) = known.unwrap_or((Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()));
     let announced = |configured: u16, own: u16| if configured == 0 { own } else { configured };
