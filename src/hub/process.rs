@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
+use crate::Hub;
 use crate::memory::headroom::MemoryHeadroom;
 use crate::memory::import_monitor::ImportMonitor;
 
@@ -31,5 +32,12 @@ impl ProcessState {
             import_monitor: Default::default(),
             background_paused: AtomicBool::new(false),
         }
+    }
+}
+
+impl Hub {
+    /// The name of this server for operators: `node-name`, or else the host's name and the port.
+    pub fn node_name(&self) -> String {
+        self.config.load().own_name(self.process.client_port.get().copied())
     }
 }

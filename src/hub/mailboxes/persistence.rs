@@ -216,6 +216,19 @@ pub struct ImportProgress {
 }
 
 impl Hub {
+    /// Whether the requested shutdown ends with a snapshot for the next process.
+    pub fn keeps_keys_at_shutdown(&self) -> bool {
+        let config = self.config.load();
+        let is_wanted = match self.persistence.status().ending {
+            // A node without `dir` restarts as a new one, which cannot use the keys.
+            Ending::Upgrade { through_memory: true, .. } if !self.cluster.is_enabled() => return true,
+            Ending::Upgrade { .. } | Ending::Save => true,
+            Ending::Configured => config.save_on_shutdown,
+            Ending::NoSave => false,
+        };
+        is_wanted && !config.dir.is_empty()
+    }
+
     /// Sets whether a client repeats the commands of another server.
     ///
     /// These commands arrive late, and may still prolong or read a key that has expired here. So the server removes no

@@ -7,6 +7,7 @@ use std::fmt;
 
 use tracing::{info, warn};
 
+use crate::Hub;
 use crate::clients::Client;
 use larder_base::lock::Mutex;
 
@@ -88,6 +89,18 @@ impl AuditLog {
             }
             _ => info!(target: LOG_TARGET, client = %address, %user, omitted, "audit: {text}"),
         }
+    }
+}
+
+impl Hub {
+    /// Writes an event of a client to the audit log.
+    pub fn audit(
+        &self,
+        client: &Client,
+        event: AuditEvent,
+        text: impl fmt::Display,
+    ) {
+        self.security.audit.record(self.config.load().audit_log, self.clock.wall_ms(), client, event, text);
     }
 }
 

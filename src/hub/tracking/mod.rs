@@ -25,9 +25,11 @@
 //! - `table`: the tracked keys of one shard
 //! - `prefixes`: prefixes of clients in broadcasting mode
 //! - `invalidation`: encodes and delivers invalidations
+//! - `background`: the invalidations that no command sends
 //! - `slot_loss`: invalidations after a slot loss
 //! - [`other_nodes`]: keys that gateway clients have read on other nodes
 
+mod background;
 mod invalidation;
 pub mod other_nodes;
 mod prefixes;

@@ -1,0 +1,98 @@
+//! Invalidations that no command sends: those of a worker's maintenance, of lost slots, and of changes on other nodes.
+
+use crate::Hub;
+use crate::tracking::other_nodes::FeedKind;
+use crate::tracking::{DeliveryContext, PendingInvalidations, SlotLoss};
+use larder_base::slot::Slot;
+
+impl Hub {
+    /// Follows the maintenance of a worker's shards: publishes its events, and does that worker's share of the work for
+    /// client tracking.
+    ///
+    /// Costs almost nothing while no client subscribes to events or tracks. The caller holds no lock.
+    pub fn finish_maintenance(&self, worker: usize, now_ms: u64) {
+        if self.keyspace.has_events() {
+            self.keyspace_events.publish_store_events(&self.keyspace);
+        }
+        if !self.tracking.needs_maintenance() {
+            return;
+        }
+        let max_keys = self.config.load().tracking_table_max_keys;
+        let mut pending = PendingInvalidations::default();
+        self.tracking.collect_pending(&self.keyspace, &mut pending);
+        self.tracking.maintain(
+            &self.keyspace,
+            worker,
+            self.stats.workers.len(),
+            usize::try_from(max_keys).unwrap_or(usize::MAX),
+            &mut pending,
+        );
+        self.with_delivery(now_ms, |delivery| self.tracking.send_invalidations(&mut pending, None, delivery));
+    }
+
+    /// Sends the invalidations of keys that were changed outside of commands. The caller holds no lock.
+    pub fn send_background_invalidations(&self, now_ms: u64) {
+        if self.keyspace.has_modified_keys() {
+            let mut pending = PendingInvalidations::default();
+            self.tracking.collect_pending(&self.keyspace, &mut pending);
+            self.with_delivery(now_ms, |delivery| {
+                self.tracking.send_invalidations(&mut pending, None, delivery)
+            });
+        }
+    }
+
+    /// Performs one bounded step of the invalidations after a slot loss; returns whether more steps follow.
+    ///
+    /// Start only when no command runs on these slots any more. The caller holds no shard lock.
+    pub fn invalidate_lost_slots(
+        &self,
+        is_lost: impl Fn(Slot) -> bool,
+        progress: &mut SlotLoss,
+    ) -> bool {
+        if self.tracking.take_lost_keys(is_lost, progress) {
+            return true;
+        }
+        let mut more = false;
+        self.with_delivery(self.clock.wall_ms(), |delivery| {
+            more = self.tracking.notify_slot_loss(progress, delivery)
+        });
+        more
+    }
+
+    /// Invalidates all keys of all tracking clients, because this node may miss later changes.
+    pub fn invalidate_all_caches(&self) {
+        if self.tracking.any() {
+            let mut pending = PendingInvalidations::default();
+            pending.invalidate_all();
+            let now_ms = self.clock.wall_ms();
+            self.with_delivery(now_ms, |delivery| {
+                self.tracking.send_invalidations(&mut pending, None, delivery)
+            });
+        }
+    }
+
+    /// Invalidates keys that have changed on another node, for clients of the gateway.
+    pub fn relay_invalidations(&self, kind: FeedKind, keys: &[&[u8]]) {
+        self.with_delivery(self.clock.wall_ms(), |delivery| {
+            self.tracking.relay(&self.keyspace, kind, keys, delivery);
+        });
+    }
+
+    /// Invalidates all keys of the gateway clients in broadcasting mode.
+    pub fn invalidate_gateway_broadcasts(&self) {
+        self.with_delivery(self.clock.wall_ms(), |delivery| {
+            self.tracking.invalidate_gateway_broadcasts(delivery);
+        });
+    }
+
+    fn with_delivery(&self, now_ms: u64, run: impl FnOnce(&mut DeliveryContext<'_>)) {
+        let limits = self.config.load().client_output_buffer_limit;
+        run(&mut DeliveryContext {
+            clients: &self.clients,
+            users: &self.security.users,
+            limits,
+            now_ms,
+            current_client: None,
+        });
+    }
+}
