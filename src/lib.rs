@@ -11,7 +11,7 @@ pub use larder_cluster as cluster;
 pub use larder_command as command;
 pub use larder_config as config;
 pub use larder_hub as hub;
-pub use larder_metrics as metrics;
+pub use larder_monitor as monitor;
 pub use larder_peer as peer;
 pub use larder_persistence as persistence;
 pub use larder_raft as raft;

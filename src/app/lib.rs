@@ -1,16 +1,10 @@
-//! Composes the server from its modules and runs it.
+//! Composes the server from the other crates and runs it.
 //!
 //! - [`cluster`]: starts the cluster node, and keeps its files in `dir`
-//! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
-//! - `overview`: makes the overview for the page and the command line
-//! - `page_access`: decides who may see names on the page
 //! - `security`: loads users and certificates, and reloads them
 //! - `systemd`: tells systemd when the server is ready, and what it waits for
 
 pub mod cluster;
-pub mod metrics_endpoint;
-mod overview;
-mod page_access;
 mod security;
 mod systemd;
 
@@ -40,6 +34,7 @@ use larder_hub::cluster::ClusterHandle;
 use larder_hub::cluster::sentinel::Sentinel;
 use larder_hub::mailboxes::persistence::Restriction;
 use larder_hub::mailboxes::replication::Replication;
+use larder_hub::memory::allocator;
 use larder_hub::process::ProcessState;
 use larder_hub::pubsub::keyspace_events::EventDispatcher;
 use larder_hub::pubsub::keyspace_notifications;
@@ -47,12 +42,11 @@ use larder_hub::security::Security;
 use larder_hub::security::users::Users;
 use larder_hub::stats::Stats;
 use larder_hub::tracking::Tracking;
-use larder_metrics::allocator;
+use larder_monitor::{HttpServer, start_overview};
 use larder_persistence::jobs::JobRunner;
 use larder_persistence::redis::append_only;
 use larder_persistence::restart;
 use larder_persistence::upgrade::{self, Program};
-use larder_server::net::http::HttpServer;
 use larder_server::net::listener::BoundListener;
 use larder_server::{Server, shutdown};
 use larder_store::eviction::policy::Policy;
@@ -95,8 +89,8 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
     let server = Server::start(Arc::clone(&hub), &config, inherited.listeners)?;
-    overview::start(&hub, server.local_addrs()).context("cannot start a thread")?;
-    let http = metrics_endpoint::start(&hub, http_port)?;
+    start_overview(&hub, server.local_addrs()).context("cannot start a thread")?;
+    let http = HttpServer::start(&hub, http_port)?;
     hub.record_start();
     systemd::start(&hub).context("cannot start a thread")?;
     let node = if config.is_clustered() {

@@ -17,12 +17,11 @@ use sd_notify::NotifyState;
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
-use crate::metrics_endpoint::readiness;
 use larder_base::text::counted;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::Ending;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
-use larder_server::net::http::NotReady;
+use larder_monitor::{NotReady, readiness};
 
 /// Time between two looks at a server that starts or stops.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);

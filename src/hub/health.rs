@@ -57,7 +57,7 @@ impl Hub {
     }
 
     /// A problem that only this process knows of. The reason calls it `subject`. It may be public, so it has no path.
-    pub(super) fn own_problem(&self, subject: &str) -> Option<Health> {
+    pub fn own_problem(&self, subject: &str) -> Option<Health> {
         let degraded =
             |reason: String, next_step: &str| Some(Health::new(Verdict::Degraded, reason, next_step));
         if let Some(progress) = self.persistence.load_progress(self.clock.wall_ms()) {

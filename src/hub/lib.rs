@@ -7,11 +7,11 @@
 //! scripting/       script cache, function libraries, running scripts
 //! cluster/         routing, node status and counters of the cluster
 //! security/        users, certificates, ACL LOG and the audit log
-//! stats/           statistics of INFO, SLOWLOG and LATENCY
+//! stats/           the workers' counters, and the statistics of INFO, SLOWLOG, LATENCY and HOTKEYS
 //! events/          the log of events for operators
-//! overview/        the state of the server or cluster, for the page and the command line
+//! overview/        the types of the overview, and the mailbox through which viewers ask for it
 //! cache/           prefix rules, running purges, and the shapes of keys under GUARD
-//! memory/          the memory of the process beside its data
+//! memory/          the memory of the process beside its data, and the allocator
 //! mailboxes/       requests to the threads for snapshots, replication and shutdown, and their progress
 //! health           the verdict on this server or its cluster
 //! process          identity of this process

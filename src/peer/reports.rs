@@ -1,7 +1,6 @@
 //! Fetches the reports of the other members for the [overview](larder_hub::overview), and answers their requests.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -11,9 +10,7 @@ use crate::rpc::message::{RpcRequest, RpcResponse};
 use larder_cluster::id::NodeId;
 use larder_hub::Hub;
 use larder_hub::overview::report::Report;
-
-/// A node that has not answered after this time is shown as unreachable.
-pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
+use larder_hub::overview::service::REPORT_TIMEOUT;
 
 /// Fetches the reports whenever they are wanted.
 pub(super) async fn fetch_when_wanted(node: Arc<Node>) {

@@ -4,7 +4,7 @@
 //! Threads: one accepts connections and runs the shutdown, `threads` workers serve clients, one runs long
 //! scripts, and one does the periodic work.
 //!
-//! - [`net`]: listeners, client sockets, the HTTP port, and the limit of file descriptors.
+//! - [`net`]: listeners, client sockets, and the limit of file descriptors.
 //! - [`worker`]: a thread with its runtime and connections.
 //! - [`timer`]: the thread for periodic work, which lets idle workers sleep.
 //! - [`balance`]: moves busy connections from a loaded worker to an idle one.

@@ -36,7 +36,7 @@ use larder_base::text::counted;
 use larder_command::core::subscriptions::Subscriptions;
 use larder_hub::clients::Client;
 use larder_hub::pubsub::forward::Scope;
-use larder_metrics::workers::WorkerStats;
+use larder_hub::stats::workers::WorkerStats;
 
 type BackgroundTask = RefCell<Option<Pin<Box<dyn Future<Output = ()>>>>>;
 

@@ -3,10 +3,10 @@
 use crate::support::embedded::EmbeddedServer;
 use crate::support::frame::Frame;
 use crate::support::server::both_protocols;
-use larder::app::metrics_endpoint;
 use larder::base::rng::Rng;
 use larder::config::Config;
 use larder::hub::stats::usage::prefix_of;
+use larder::monitor::Exporter;
 use larder::resp::args::OwnedArgs;
 
 #[track_caller]
@@ -92,7 +92,7 @@ fn users_see_only_keys_that_they_may_read() {
 #[test]
 fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
     let mut server = EmbeddedServer::with_manual_clock(Config::default());
-    let page = metrics_endpoint::page(&server.hub);
+    let exporter = Exporter::new(&server.hub);
     for line in
         ["PREFIX SET page:", "MSET page:1 v page:2 a-longer-value other v", "MGET page:1 page:2 page:3"]
     {
@@ -117,7 +117,7 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
     assert_eq!(column(&stats, "prefix"), ["page:"]);
     let counts = ["hits", "misses", "load_p50_ms"].map(|name| field(&stats.items()[0], name).to_string());
     assert_eq!(counts, ["1", "0", "nil"]);
-    let text = page();
+    let text = exporter.render();
     for line in [
         r#"larder_prefix_hits_total{prefix="page:",db="all"} 3"#,
         r#"larder_prefix_keys{prefix="page:",db="all"} 2"#,
@@ -127,7 +127,7 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
         assert!(text.lines().any(|known| known == line), "{line} not in\n{text}");
     }
     server.line("PREFIX DEL page:");
-    assert!(!page().contains("larder_prefix_"));
+    assert!(!exporter.render().contains("larder_prefix_"));
 }
 
 #[test]

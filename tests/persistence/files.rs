@@ -154,7 +154,7 @@ fn only_loaded_keys_are_served_during_a_load() {
         assert!(fails(line), "{line}");
     }
     assert!(
-        app::metrics_endpoint::readiness(&hub)
+        larder::monitor::readiness(&hub)
             .is_err_and(|reason| reason.0.starts_with("loading the snapshot: 0 %"))
     );
     hub.persistence.set(Restriction::Loading, false);

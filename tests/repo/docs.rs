@@ -9,7 +9,7 @@ use larder::cli;
 use larder::command::families;
 use larder::config::redis::parameters::{self, Effect};
 use larder::config::{Config, param};
-use larder::metrics::catalog::METRICS;
+use larder::monitor::METRICS;
 use std::env;
 use std::ffi::OsString;
 use std::fs;

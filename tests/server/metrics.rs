@@ -1,129 +1,110 @@
 //! The metrics page for Prometheus: complete, valid, and without complaints from promtool.
 
+use crate::support::embedded::EmbeddedServer;
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::{http, tool};
-use larder::base::os::CpuSeconds;
-use larder::base::rules::counts::{COST_BUCKETS, RuleCounts};
-use larder::base::rules::definition::RuleScope;
-use larder::hub::cluster::counters::{ClusterCounters, GatewayCounters};
-use larder::hub::pubsub::forward::ForwardCounts;
-use larder::metrics::catalog::METRICS;
-use larder::metrics::counters::CounterSample;
-use larder::metrics::exporter::{
-    ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, SecuritySample,
-    TrackingSample, WorkerSample,
-};
-use larder::metrics::prefixes::PrefixSample;
-use larder::metrics::workers::{Totals, WorkerStats};
+use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder::cluster::rebalance;
+use larder::cluster::routing::RoutingView;
+use larder::cluster::slot_table::{Member, SlotTable, TableChange};
+use larder::config::Config;
+use larder::hub::Hub;
+use larder::hub::cluster::{NodeState, NodeStatus, PeerStatus};
+use larder::hub::security::reloads::Reloaded;
+use larder::monitor::{Exporter, METRICS};
+use larder::resp::args::OwnedArgs;
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A sample with a different number in every field.
-fn sample() -> MetricsSample {
-    let worker = WorkerStats::new(3);
-    worker.keyspace_hits.add(11);
+/// A server whose clock stands still. It has keys, a prefix rule, scripts and a tracking client.
+fn used_server() -> EmbeddedServer {
+    let mut server = EmbeddedServer::with_manual_clock(Config::default());
+    for line in [
+        r#"PREFIX SET "a\"\xff:""#,
+        "MSET a 1 b 2 c 3",
+        "EXPIRE a 100",
+        "EVAL 'return 1' 0",
+        "EVAL 'return 2' 0",
+        "HELLO 3",
+        "CLIENT TRACKING ON",
+        "GET a",
+        "GET b",
+        "GET missing",
+        "PUBLISH channel message",
+    ] {
+        assert!(!server.line(line).is_error(), "{line}");
+    }
+    for line in ["CLIENT ID 1", "AUTH ann wrong"] {
+        assert!(server.line(line).is_error(), "{line}");
+    }
+    let hub = &server.hub;
+    hub.rules.load().all()[0].stats.record_cost(200);
+    assert!(hub.security.reloads.record(Reloaded::Users, Err::<(), ()>(())).is_err());
+    let worker = &hub.stats.workers[0];
     worker.net_input_bytes.add(5_000_000_000);
     worker.connections_opened.add(4);
     worker.connections_closed.add(1);
-    worker.redirects.add(17);
-    worker.gateway_remote.add(23);
     worker.busy_ns.add(1_250_000_000);
     worker.query_limit_closed.add(2);
     worker.scripts_out_of_memory.add(3);
-    for ns in [800, 20_000, 7_000_000] {
-        worker.command(1).expect("a row").record(ns, true);
-    }
-    worker.command(2).expect("a row").reject();
-    MetricsSample {
-        snapshots: Default::default(),
-        node_name: "cache-1".to_owned(),
-        security: SecuritySample {
-            failed_logins: 13,
-            certificate_expiries: vec![("tls-cert-file", 1_900_000_000)],
-            failed_reloads: vec![("users", true)],
-        },
-        start_time_seconds: 12.5,
-        ready: true,
-        verdicts: vec![("ok", false), ("degraded", true)],
-        survivable_failures: 2,
-        command_names: Arc::from(["ping", "get", "client|list"].map(String::from)),
-        workers: vec![WorkerSample::of(&worker)],
-        totals: Totals::of([&worker]),
-        databases: vec![DatabaseSample { number: 0, keys: 7, expiring: 3 }],
-        evicted: vec![("allkeys-lru", 9), ("volatile-ttl", 0)],
-        expired: 6,
-        purged: 8,
-        prefixes: vec![PrefixSample {
-            scope: RuleScope { prefix: b"a\"\xff:"[..].into(), db: None },
-            counts: RuleCounts { costs: [1; COST_BUCKETS], cost_sum_ms: 200_000, ..RuleCounts::default() },
-            keys: 4,
-            bytes: 400,
-        }],
-        memory_used_bytes: 123_456_789,
-        memory_pinned_bytes: 3_000,
-        memory_databases_bytes: 4_000,
-        memory_limit_bytes: 1 << 30,
-        memory_reserved_bytes: 1_000_000,
-        memory_resident_bytes: 200_000_000,
-        cpu: CpuSeconds { user: 1.5, system: 0.25 },
-        open_fds: 17,
-        max_fds: 1024,
-        clients_max: 10_000,
-        clients_blocked: 6,
-        clients_evicted: 0,
-        slowlog_len: 5,
-        tracking: TrackingSample { clients: 31, keys: 32, items: 33, prefixes: 34, bytes: 35 },
-        scripts: ScriptSample {
-            scripts: 41,
-            functions: 42,
-            over_threshold: 1,
-            longest_seconds: 7.5,
-            cached: 43,
-            loaded: 44,
-            interpreter_bytes: 45,
-            text_bytes: 46,
-        },
-        pubsub: PubSubSample { names: [3, 2, 1], clients: 4, published: 9, delivered: 21, dropped: 8 },
-        cluster: Some(ClusterSample {
-            members: 3,
-            members_down: 1,
-            down_names: ["cache-2".to_owned()].into(),
-            broken_links: [["cache-1".to_owned(), "cache-3".to_owned()]].into(),
-            members_alive: 2,
-            serving: true,
-            is_leader: true,
-            slots_owned: 5461,
-            slots_to_move: 96,
-            slots_copied: 5460,
-            slots_under_replicated: 32,
-            replicas: 2,
-            pressure_bytes: 4096,
-            replica_lag_seconds: 0.25,
-            lease_seconds: 1.5,
-            counters: counter_samples(),
-            gateway_upstreams: 2,
-            dropped: vec![("wrong_secret", 6), ("unknown_protocol", 0)],
-            ..ClusterSample::default()
-        }),
-    }
+    server
 }
 
-fn counter_samples() -> Vec<CounterSample> {
-    let cluster = ClusterCounters::default();
-    let gateway = GatewayCounters::default();
-    let forward = ForwardCounts::default();
+/// The leader of four nodes with one replica. It does not hear `cache-2`, and cannot reach `cache-3`.
+fn cluster_node() -> Arc<Hub> {
+    let hub = EmbeddedServer::with_manual_clock(Config { cluster_enabled: true, ..Config::default() }).hub;
+    let member = |number: u8| Member {
+        name: format!("cache-{number}"),
+        ..Member::new(
+            NodeProcess { id: NodeId([number; 20]), incarnation: 1 },
+            (Ipv4Addr::LOCALHOST, number.into()).into(),
+        )
+    };
+    let members: Vec<Member> = (1..=4).map(member).collect();
+    let ids: Vec<NodeId> = members.iter().map(|member| member.id).collect();
+    let mut table = SlotTable::default();
+    table
+        .apply(&TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 1 })
+        .expect("a new cluster");
+    table.apply(&TableChange::Place(rebalance::place(&table))).expect("a placement");
+    let link = table.link_report(&table.members[0], &[&table.members[2]]).expect("a new report");
+    table.apply(&TableChange::SetSettings(link)).expect("a report");
+    hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(table), ids[0])));
+    hub.cluster.router.extend_lease(hub.clock.boot_ns() + 1_500_000_000);
+    let peer = |&id| PeerStatus { id, alive: true, last_heard_ms: 0, table_version: 0 };
+    hub.cluster.set_status(NodeStatus {
+        node_id: ids[0],
+        incarnation: 1,
+        state: NodeState::Serving,
+        leader: Some(ids[0]),
+        voters: ids[..3].to_vec(),
+        term: 7,
+        peers: ids[2..].iter().map(peer).collect(),
+        reachable: ids[2..].to_vec(),
+        replica_lag_ms: 250,
+        dropped: vec![("wrong_secret", 6), ("unknown_protocol", 0)],
+        ..NodeStatus::default()
+    });
     for (counter, count) in [
-        (&cluster.leases_refused, 4),
-        (&cluster.gossip_received_bytes, 5_000_000_001),
-        (&gateway.retries, 19),
-        (&forward.dropped, 12),
+        (&hub.cluster.counters.leases_refused, 4),
+        (&hub.cluster.counters.gossip_received_bytes, 5_000_000_001),
+        (&hub.cluster.gateway.retries, 19),
+        (&hub.cluster.gateway_upstreams, 2),
+        (&hub.pubsub.forward.counts.dropped, 12),
     ] {
         counter.store(count, Ordering::Relaxed);
     }
-    [cluster.samples(), gateway.samples(), forward.samples()].concat()
+    hub.cluster.record_pause(20_000);
+    hub.stats.workers[0].redirects.add(17);
+    hub.stats.workers[0].gateway_remote.add(23);
+    hub
+}
+
+fn page_of(hub: &Arc<Hub>) -> String {
+    Exporter::new(hub).render()
 }
 
 /// The values on a metrics page by series.
@@ -137,103 +118,138 @@ fn series(page: &str) -> HashMap<String, f64> {
         .collect()
 }
 
-#[test]
-fn the_page_contains_exactly_the_metrics_of_the_catalogue() {
-    let page = Exporter::new().render(&sample());
-    for metric in METRICS {
-        let help = format!("# HELP {} {}", metric.name, metric.help);
-        let kind = format!("# TYPE {} {}", metric.name, metric.kind.name());
-        for wanted in [help, kind] {
-            assert_eq!(page.lines().filter(|line| *line == wanted).count(), 1, "{wanted}\n{page}");
-        }
-    }
-    for name in series(&page).keys() {
-        let known = METRICS.iter().any(|metric| {
-            name.strip_prefix(metric.name).is_some_and(|rest| {
-                ["", "_bucket", "_sum", "_count"].contains(&rest.split('{').next().unwrap_or(""))
-            })
-        });
-        assert!(known, "{name} is not in the catalogue");
+#[track_caller]
+fn check_values(page: &str, expected: &[(&str, f64)]) {
+    let series = series(page);
+    for (name, number) in expected {
+        assert_eq!(series.get(*name), Some(number), "{name}\n{page}");
     }
 }
 
 #[test]
-fn samples_appear_as_values() {
-    let exporter = Exporter::new();
-    exporter.render(&sample());
-    let page = exporter.render(&sample());
-    let series = series(&page);
-    for (name, number) in [
-        ("larder_keyspace_hits_total", 11.0),
+fn the_pages_contain_exactly_the_metrics_of_the_catalogue() {
+    let pages = [page_of(&used_server().hub), page_of(&cluster_node())];
+    for metric in METRICS {
+        let head = format!("# HELP {0} {1}\n# TYPE {0} {2}\n", metric.name, metric.help, metric.kind.name());
+        assert_eq!(pages.iter().map(|page| page.matches(&head).count()).max(), Some(1), "{head}");
+    }
+    for page in &pages {
+        let names = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        assert!(names.is_sorted(), "{page}");
+        for name in series(page).keys() {
+            let known = METRICS.iter().any(|metric| {
+                name.strip_prefix(metric.name).is_some_and(|rest| {
+                    ["", "_bucket", "_sum", "_count"].contains(&rest.split('{').next().unwrap_or(""))
+                })
+            });
+            assert!(known, "{name} is not in the catalogue");
+        }
+    }
+}
+
+#[test]
+fn the_page_of_an_idle_server_is_complete() {
+    let hub = EmbeddedServer::new(Config::default()).hub;
+    let exporter = Exporter::new(&hub);
+    hub.config.set(&[(b"maxmemory-policy", b"noeviction")]).expect("a policy");
+    let expected = [
+        ("larder_evicted_keys_total{policy=\"allkeys-lru\"}", 0.0),
+        ("larder_evicted_keys_total{policy=\"noeviction\"}", 0.0),
+        ("larder_database_keys{db=\"15\"}", 0.0),
+        ("larder_connected_clients", 0.0),
+        ("larder_connected_clients_limit", 10_000.0),
+    ];
+    check_values(&exporter.render(), &expected);
+}
+
+#[test]
+fn the_numbers_of_a_server_appear_as_values() {
+    let mut server = used_server();
+    let exporter = Exporter::new(&server.hub);
+    exporter.render();
+    let page = exporter.render();
+    let node_info = format!("larder_node_info{{node=\"{}\"}}", server.hub.node_name());
+    let expected = [
+        (node_info.as_str(), 1.0),
+        ("process_start_time_seconds", 1.8e9),
+        ("larder_ready", 1.0),
+        ("larder_health{verdict=\"ok\"}", 1.0),
+        ("larder_health{verdict=\"degraded\"}", 0.0),
+        ("larder_keyspace_hits_total", 2.0),
+        ("larder_keyspace_misses_total", 1.0),
         ("larder_network_received_bytes_total", 5e9),
         ("larder_connected_clients", 3.0),
         ("larder_connections_accepted_total", 4.0),
         ("larder_clients_disconnected_total{reason=\"query\"}", 2.0),
-        ("larder_evicted_keys_total{policy=\"allkeys-lru\"}", 9.0),
-        ("larder_database_keys{db=\"0\"}", 7.0),
-        ("larder_memory_used_bytes", 123_456_789.0),
+        ("larder_database_keys{db=\"0\"}", 3.0),
+        ("larder_database_expiring_keys{db=\"0\"}", 1.0),
+        ("larder_memory_used_bytes", server.hub.keyspace.used_bytes() as f64),
         ("larder_commands_total{command=\"get\"}", 3.0),
-        ("larder_commands_rejected_total{command=\"client|list\"}", 1.0),
+        ("larder_commands_rejected_total{command=\"client|id\"}", 1.0),
         ("larder_worker_busy_seconds_total{worker=\"0\"}", 1.25),
         ("larder_command_duration_seconds_count{command=\"get\"}", 3.0),
-        ("larder_command_duration_seconds_bucket{command=\"get\",le=\"0.000032\"}", 2.0),
-        ("process_start_time_seconds", 12.5),
-        ("larder_ready", 1.0),
-        ("larder_node_info{node=\"cache-1\"}", 1.0),
-        ("larder_cluster_link_broken{from=\"cache-1\",to=\"cache-3\"}", 1.0),
-        ("larder_cluster_node_down{node=\"cache-2\"}", 1.0),
-        ("larder_failed_logins_total", 13.0),
-        ("larder_certificate_expiry_timestamp_seconds{parameter=\"tls-cert-file\"}", 1.9e9),
+        ("larder_failed_logins_total", 1.0),
         ("larder_reload_failed{files=\"users\"}", 1.0),
-        ("process_cpu_seconds_total", 1.75),
-        ("process_open_fds", 17.0),
-        ("process_max_fds", 1024.0),
-        ("larder_blocked_clients", 6.0),
-        ("larder_scripts_total{kind=\"script\"}", 41.0),
-        ("larder_scripts_total{kind=\"function\"}", 42.0),
+        ("larder_reload_failed{files=\"passwords\"}", 0.0),
+        ("larder_scripts_total{kind=\"script\"}", 2.0),
+        ("larder_scripts_total{kind=\"function\"}", 0.0),
         ("larder_scripts_aborted_total{reason=\"killed\"}", 0.0),
         ("larder_scripts_aborted_total{reason=\"memory\"}", 3.0),
-        ("larder_scripts_over_threshold", 1.0),
-        ("larder_scripts_running_max_seconds", 7.5),
-        ("larder_scripts_cached", 43.0),
-        ("larder_functions", 44.0),
-        ("larder_scripts_memory_bytes{part=\"interpreters\"}", 45.0),
-        ("larder_scripts_memory_bytes{part=\"texts\"}", 46.0),
-        ("larder_cluster_pubsub_forwarded_messages_total{outcome=\"dropped\"}", 12.0),
-        ("larder_tracking_clients", 31.0),
-        ("larder_tracking_items", 33.0),
-        ("larder_tracking_bytes", 35.0),
-        ("larder_pubsub_channels{kind=\"pattern\"}", 2.0),
-        ("larder_pubsub_clients", 4.0),
-        ("larder_pubsub_published_messages_total", 9.0),
-        ("larder_pubsub_delivered_messages_total", 21.0),
-        ("larder_pubsub_dropped_clients_total", 8.0),
+        ("larder_scripts_cached", 2.0),
+        ("larder_scripts_memory_bytes{part=\"texts\"}", server.hub.scripting.cache.bytes() as f64),
+        ("larder_tracking_clients", 1.0),
+        ("larder_tracking_items", 3.0),
+        ("larder_pubsub_published_messages_total", 1.0),
+        ("larder_pubsub_delivered_messages_total", 0.0),
+        (r#"larder_prefix_load_duration_seconds_sum{prefix="a\\\"\\xff:",db="all"}"#, 0.2),
+    ];
+    check_values(&page, &expected);
+    for name in ["process_cpu_seconds_total", "process_open_fds", "process_max_fds", "larder_tracking_bytes"]
+    {
+        assert!(series(&page)[name] > 0.0, "{name}");
+    }
+    assert!(!page.contains("command=\"ping\""), "unused commands have no series");
+    assert!(!page.contains("_bucket{command=\"client|id\""), "a command that never ran has no durations");
+    assert!(!page.contains("larder_cluster_"), "a standalone server has no cluster metrics");
+
+    assert!(!server.run(&OwnedArgs::from_slices(&["PSUBSCRIBE", "a*", "b*"])));
+    let expected = [("larder_pubsub_channels{kind=\"pattern\"}", 2.0), ("larder_pubsub_clients", 1.0)];
+    check_values(&exporter.render(), &expected);
+}
+
+#[test]
+fn the_numbers_of_a_cluster_node_appear_as_values() {
+    let hub = cluster_node();
+    let table = &hub.cluster.router.view().table;
+    let page = page_of(&hub);
+    let expected = [
         ("larder_health{verdict=\"ok\"}", 0.0),
-        ("larder_health{verdict=\"degraded\"}", 1.0),
-        ("larder_health_survivable_failures", 2.0),
-        ("larder_cluster_members_down", 1.0),
-        ("larder_cluster_members_alive", 2.0),
+        ("larder_health_survivable_failures", hub.health().survivable_failures as f64),
+        ("larder_cluster_link_broken{from=\"cache-1\",to=\"cache-3\"}", 1.0),
+        ("larder_cluster_node_down{node=\"cache-2\"}", 1.0),
+        ("larder_cluster_members", 4.0),
+        ("larder_cluster_members_down", 0.0),
+        ("larder_cluster_members_alive", 3.0),
+        ("larder_cluster_is_leader", 1.0),
+        ("larder_cluster_term", 7.0),
         ("larder_cluster_lease_held", 1.0),
-        ("larder_cluster_slots_owned", 5461.0),
-        ("larder_cluster_slots_misplaced", 96.0),
-        ("larder_cluster_slots_copied", 5460.0),
-        ("larder_cluster_slots_under_replicated", 32.0),
-        ("larder_cluster_replicas", 2.0),
-        ("larder_cluster_replica_pressure_bytes", 4096.0),
-        ("larder_cluster_replica_lag_seconds", 0.25),
         ("larder_cluster_lease_remaining_seconds", 1.5),
+        ("larder_cluster_slots_owned", 4096.0),
+        ("larder_cluster_slots_under_replicated", table.under_replicated() as f64),
+        ("larder_cluster_replica_lag_seconds", 0.25),
         ("larder_cluster_lease_renewals_total{result=\"refused\"}", 4.0),
         ("larder_cluster_redirects_total", 17.0),
         ("larder_cluster_gossip_bytes_total{direction=\"received\"}", 5_000_000_001.0),
-        ("larder_gateway_requests_total{where=\"remote\"}", 23.0),
-        ("larder_gateway_upstream_connections", 2.0),
+        ("larder_cluster_pubsub_forwarded_messages_total{outcome=\"dropped\"}", 12.0),
+        ("larder_cluster_migration_pause_seconds_bucket{le=\"0.000016\"}", 0.0),
+        ("larder_cluster_migration_pause_seconds_bucket{le=\"0.000032\"}", 1.0),
         ("larder_cluster_peer_errors_total{reason=\"wrong_secret\"}", 6.0),
-    ] {
-        assert_eq!(series.get(name), Some(&number), "{name}\n{page}");
-    }
-    assert!(!page.contains("command=\"ping\""), "unused commands have no series");
-    let alone = Exporter::new().render(&MetricsSample { cluster: None, ..sample() });
-    assert!(!alone.contains("larder_cluster_"), "a standalone server has no cluster metrics");
+        ("larder_gateway_requests_total{where=\"remote\"}", 23.0),
+        ("larder_gateway_retries_total", 19.0),
+        ("larder_gateway_upstream_connections", 2.0),
+    ];
+    check_values(&page, &expected);
+    assert_eq!(page.matches("\nlarder_cluster_node_down{").count(), 1, "{page}");
 }
 
 /// Checks a page with promtool. Does nothing if it is not installed.
@@ -247,7 +263,8 @@ fn check_with_promtool(page: &str) {
 
 #[test]
 fn promtool_accepts_the_page() {
-    check_with_promtool(&Exporter::new().render(&sample()));
+    check_with_promtool(&page_of(&used_server().hub));
+    check_with_promtool(&page_of(&cluster_node()));
 }
 
 /// The status line and the body of the reply to a GET.
@@ -304,6 +321,29 @@ fn a_running_server_exports_its_activity() {
     // The connection that waited for the server's start may still be counted.
     assert!(after["larder_connected_clients"] >= 1.0);
     assert!(after["process_resident_memory_bytes"] > 1e6);
+}
+
+#[test]
+fn the_expiry_of_a_certificate_is_exported() {
+    if !tool::is_installed("openssl", &["version"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name).display().to_string());
+    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -days 30";
+    let made = tool::run(
+        Command::new("openssl").args(request.split(' ')).args(["-out", &cert, "-keyout", &key]),
+        b"",
+    );
+    assert!(made.status.success(), "{}", made.all());
+    let http = reserve_port().to_string();
+    let tls_port = reserve_port().to_string();
+    let files = ["--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-auth-clients", "no"];
+    let flags = [&files[..], &["--tls-port", &tls_port, "--metrics-port", &http]].concat();
+    let _server = Server::start_program(env!("CARGO_BIN_EXE_larder"), &flags);
+    let page = series(&get(&http, "/metrics").1);
+    let expiry = page["larder_certificate_expiry_timestamp_seconds{parameter=\"tls-cert-file\"}"];
+    assert_eq!(((expiry - page["process_start_time_seconds"]) / 86_400.0).round(), 30.0);
 }
 
 #[test]

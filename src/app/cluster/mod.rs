@@ -32,7 +32,7 @@ use larder_config::Config;
 use larder_config::types::BindAddress;
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
-use larder_metrics::allocator;
+use larder_hub::memory::allocator;
 use larder_peer::control::advertised_address;
 use larder_peer::gossip::metadata::is_safe_text;
 use larder_peer::gossip::seeds::{Seed, SystemResolver};

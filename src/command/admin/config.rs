@@ -20,7 +20,6 @@ use larder_config::store::{CommandSettings, ConfigError};
 use larder_hub::Hub;
 use larder_hub::events::action::{Action, Cause};
 use larder_hub::security::users::UserRules;
-use larder_metrics::workers::Totals;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
@@ -194,7 +193,7 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
 }
 
 fn resetstat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let totals = Totals::of(cx.hub.stats.threads());
+    let totals = cx.hub.stats.totals();
     cx.hub.stats.baseline.set(totals, cx.data.removal_stats());
     cx.hub.clients.reset_counters();
     for stats in cx.hub.stats.threads() {

@@ -11,9 +11,8 @@ use crate::core::registry::{self, Command};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, Flags, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Handler, Spec};
+use larder_hub::stats::histogram::Distribution;
 use larder_hub::stats::latency::{LatencyEvent, LatencySample};
-use larder_metrics::histogram::Distribution;
-use larder_metrics::workers::Totals;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
@@ -234,7 +233,7 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn histogram(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let totals = Totals::of(cx.hub.stats.threads());
+    let totals = cx.hub.stats.totals();
     let (recent, _) = cx.hub.stats.baseline.since(&totals, Default::default());
     let mut selected: Vec<&Command> = Vec::new();
     if args.len() == 2 {

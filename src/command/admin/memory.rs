@@ -15,7 +15,7 @@ use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use larder_base::os::{OS, OperatingSystem};
 use larder_hub::clients::Client;
-use larder_metrics::allocator::{self, AllocatorBytes};
+use larder_hub::memory::allocator::{self, AllocatorBytes};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;

@@ -1,4 +1,4 @@
-//! OVERVIEW: the state of this server or of its whole cluster, in JSON. [`larder_hub::overview`] makes it.
+//! OVERVIEW: the state of this server or of its whole cluster, in JSON. It asks through [`larder_hub::overview`].
 
 use crate::acl::check::denial;
 use crate::core::context::Cx;

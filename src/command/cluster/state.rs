@@ -14,7 +14,6 @@ use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::{Member, SlotTable};
 use larder_hub::cluster::NodeStatus;
-use larder_metrics::counters::CounterSample;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
@@ -115,7 +114,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     );
     lines.field("cluster_migrations_active", table.migrations().len());
     lines.field("cluster_stats_redirects", cx.hub.stats.redirects());
-    for CounterSample { name, count, .. } in cx.hub.cluster.counters.samples() {
+    for (name, count) in cx.hub.cluster.counters.by_name() {
         lines.field(&format!("cluster_stats_{name}"), count);
     }
     let held = cx.hub.cluster.pause_times();

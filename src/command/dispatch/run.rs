@@ -17,7 +17,7 @@ use larder_base::slot::Slot;
 use larder_config::Config;
 use larder_hub::clients::{OutputBufferLimit, flag};
 use larder_hub::mailboxes::persistence::Restriction;
-use larder_metrics::workers::WorkerStats;
+use larder_hub::stats::workers::WorkerStats;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;

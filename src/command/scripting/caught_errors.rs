@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use larder_metrics::workers::WorkerStats;
+use larder_hub::stats::workers::WorkerStats;
 use larder_resp::error::code_of;
 
 /// Numbers of errors by code. Commands have few different codes.

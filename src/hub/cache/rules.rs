@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tracing::warn;
 
 use larder_base::lock::{Mutex, RwLock};
-use larder_base::rules::definition::RuleDefinitions;
+use larder_base::rng::Rng;
+use larder_base::rules::counts::RuleCounts;
+use larder_base::rules::definition::{RuleDefinitions, RuleScope};
 use larder_base::rules::lookup::{Rule, RuleSet};
 use larder_base::rules::stats::RuleStats;
 use larder_cluster::slot_table::TableVersion;
@@ -21,6 +23,17 @@ pub struct CommandRules {
     pub rules: RuleDefinitions,
     /// The version of the cluster's rules, if these come from a slot table.
     pub agreed_version: Option<TableVersion>,
+}
+
+/// The use of a rule at one moment.
+#[derive(Clone, Debug)]
+pub struct RuleUsage {
+    pub scope: RuleScope,
+    /// Since the rule was created.
+    pub counts: RuleCounts,
+    /// An estimate, as is `bytes`.
+    pub keys: u64,
+    pub bytes: u64,
 }
 
 /// The rules of both sources, and those in effect.
@@ -56,6 +69,34 @@ impl Rules {
     /// The rules in effect. Takes a short read lock; hot paths use a [`RuleReader`].
     pub fn load(&self) -> Arc<RuleSet> {
         Arc::clone(&self.current.read())
+    }
+
+    /// The use of each rule in effect. If there is any, this examines a sample of the entries, so the caller holds no
+    /// shard's lock.
+    pub fn usage(&self) -> Vec<RuleUsage> {
+        let rules = self.load();
+        let mut rows = Vec::new();
+        for rule in rules.all() {
+            rows.push(RuleUsage {
+                scope: rule.scope.clone(),
+                counts: rule.stats.counts(),
+                keys: 0,
+                bytes: 0,
+            });
+        }
+        if rows.is_empty() {
+            return rows;
+        }
+        // The seed is fixed, so the estimates change only with the keys.
+        self.keyspace.sample_entries(&mut Rng::seeded(1), |entry| {
+            if let Some(rule) = rules.find(entry.db, entry.key)
+                && let Ok(at) = rows.binary_search_by(|row| row.scope.cmp(&rule.scope))
+            {
+                rows[at].keys += entry.weight;
+                rows[at].bytes += entry.weight * entry.bytes;
+            }
+        });
+        rows
     }
 
     /// Reads the rules that PREFIX SET has defined.

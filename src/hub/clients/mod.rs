@@ -32,9 +32,9 @@ use crate::clients::encoded_message::EncodedMessage;
 use crate::clients::outbox::Outbox;
 pub use crate::clients::outbox::{EnqueueOutcome, OutputBufferLimit};
 pub use crate::clients::registry::{Clients, PauseKind};
+use crate::stats::workers::Count;
 use larder_base::lock::Mutex;
 use larder_config::types;
-use larder_metrics::workers::Count;
 
 /// Bits of [`Client::flags`].
 pub mod flag {

@@ -23,6 +23,7 @@ use crate::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::cluster::links::GatewayLinks;
 use crate::cluster::outages::Outages;
 use crate::cluster::witnesses::Witnesses;
+use crate::stats::histogram::{Distribution, Histogram};
 use larder_base::limits::ADMIN_REQUESTS_MAX;
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
@@ -32,7 +33,6 @@ use larder_cluster::routing::{RoutingView, SlotRouter};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::settings::SettingChanges;
 use larder_cluster::slot_table::{ChangeError, MembershipState};
-use larder_metrics::histogram::{Distribution, Histogram};
 use larder_store::keyspace::Keyspace;
 
 /// State of a node in its cluster.

@@ -7,10 +7,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::events::event::Event;
+use crate::events::event::{Event, EventKind};
 use crate::events::key_estimates::KeyRun;
+use larder_base::text::{counted, duration};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
+
+/// Time for which a loss of keys is shown to operators.
+const LOSS_SHOWN_MS: u64 = 24 * 3_600_000;
 
 /// The state that a node keeps over a restart, to report earlier losses and to count the keys of later ones. Its JSON
 /// form is a file.
@@ -52,6 +56,19 @@ impl LossWatch {
         }
         losses
     }
+}
+
+/// One line on the latest loss of the last day among the events, which are ordered by time.
+pub fn describe_recent(events: &[Event], now_ms: u64) -> Option<String> {
+    let age_ms = |event: &Event| now_ms.saturating_sub(event.at_ms);
+    let mut losses =
+        events.iter().filter(|event| event.kind == EventKind::KeysLost && age_ms(event) < LOSS_SHOWN_MS);
+    let latest = losses.next_back()?;
+    let mut finding = format!("{} ago, {}", duration(age_ms(latest)), latest.text);
+    if let earlier @ 1.. = losses.count() as u64 {
+        finding += &format!("; {} before that", counted(earlier, "more time"));
+    }
+    Some(finding)
 }
 
 #[cfg(test)]

@@ -21,9 +21,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::memory::allocator::{self, PageRelease, set_page_release};
 use larder_base::lock::Mutex;
 use larder_base::os::{OS, OperatingSystem};
-use larder_metrics::allocator::{self, PageRelease, set_page_release};
 use larder_store::keyspace::Keyspace;
 
 /// Resident memory may exceed `maxmemory` by this part of it,

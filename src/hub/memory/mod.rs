@@ -1,8 +1,10 @@
 //! The memory of the process as a whole. The store counts only its data.
 //!
+//! - [`allocator`]: jemalloc's statistics, and the release of free memory
 //! - [`headroom`]: the reserve of `maxmemory` against fragmentation
 //! - [`import_monitor`]: warns of imports that do not fit into memory
 
+pub mod allocator;
 pub mod headroom;
 pub mod import_monitor;
 

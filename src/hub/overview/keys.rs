@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::Hub;
-use crate::overview::advice::NodeCurve;
 use crate::overview::model::{HotKey, LargeKey, PrefixRow};
 use crate::stats::top::Name;
 use crate::stats::usage::prefix_of;
 use larder_base::rng::Rng;
 use larder_base::text::printable;
+use larder_store::curve::forecast::{Obstacle, Prediction};
 use larder_store::index::census::SampledEntry;
 
 /// Rows of a list of keys, commands or clients, for one node and for all.
@@ -37,6 +37,19 @@ pub struct KeyUsage {
     pub prefixes: Vec<PrefixRow>,
     pub largest_keys: Vec<LargeKey>,
     pub curve: NodeCurve,
+}
+
+/// One node's part of the curve of hit ratios.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeCurve {
+    pub limit_bytes: u64,
+    pub prediction: Result<Prediction, Obstacle>,
+}
+
+impl Default for NodeCurve {
+    fn default() -> Self {
+        Self { limit_bytes: 0, prediction: Err(Obstacle::FewReads) }
+    }
 }
 
 /// A key by its database and name.
@@ -75,7 +88,10 @@ impl KeyExaminer {
         let mut usage = KeyUsage {
             keys: (0..hub.config.load().databases as usize).map(|db| hub.keyspace.entries(db) as u64).sum(),
             prefixes: prefix_rows(hub, sums.prefixes),
-            curve: NodeCurve::of(hub),
+            curve: NodeCurve {
+                limit_bytes: hub.keyspace.limit_bytes(),
+                prediction: hub.keyspace.curve.predict(),
+            },
             ..KeyUsage::default()
         };
         for hot in hot.iter().take(ROWS_MAX).filter(|hot| hot.per_second >= HOT_PER_SECOND_MIN) {

@@ -1,24 +1,15 @@
-//! One model of the state of a server or cluster, for the page, `larder top` and `larder status`.
-//!
-//! Each node makes a report on itself. The node that a viewer asks fetches the reports of the others, and merges them
-//! with its own slot table and verdict. That needs no leader and no lease.
+//! The overview is one model of the state of a server or cluster, for the page and the command line. The crate `monitor`
+//! makes it. This module has its types, and the mailbox through which viewers and other nodes ask for it.
 //!
 //! - [`model`]: the types of the overview
+//! - [`report`]: the part of one node, as it travels to the others
 //! - [`service`]: the way from a viewer to the overview, in steps that [`on_demand`] connects
-//! - [`report`]: the part of one node, with its [`history`] and its [`keys`]
-//! - [`merge`]: the overview from all reports, with the rows of the [`nodes`]
-//! - [`checks`]: checks of the setup
-//! - [`advice`]: the worth of more or less memory, and suggested rules
-//! - `waits`: the waits in vain under GUARD, and the advice on them
+//! - [`keys`], [`clients`]: the parts of a report that visit thousands of keys or clients. They are here because `monitor`
+//!   is compiled without optimization.
 
-pub mod advice;
-pub mod checks;
-pub mod history;
+pub mod clients;
 pub mod keys;
-pub mod merge;
 pub mod model;
-pub mod nodes;
 pub mod on_demand;
 pub mod report;
 pub mod service;
-mod waits;

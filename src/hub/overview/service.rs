@@ -2,12 +2,13 @@
 //! not grow with the number of viewers. Without a viewer, no step runs.
 //!
 //! ```text
-//! viewer ── overview ──┬── own_report                                       made by app/overview.rs
+//! viewer ── overview ──┬── own_report                                       made by monitor/overview
 //!                      └── other_reports ── own_report of each other node   fetched by peer/reports.rs
 //! ```
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,6 +20,8 @@ use crate::overview::report::Report;
 use larder_cluster::health::Health;
 use larder_cluster::slot_table::TableVersion;
 
+/// A node that has not answered after this time is shown as unreachable.
+pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
 /// Time for which a result is reused. It is less than a second, so a viewer that asks each second always gets a new one.
 const FRESH_NS: u64 = 900_000_000;
 /// Time for which an overview is reused although the text of the verdict has changed, or its collection has taken long.
@@ -93,6 +96,28 @@ impl RenderedOverview {
             return false;
         }
         now_ns < self.ended_ns + FRESH_MIN_NS || now_ns < self.begun_ns + FRESH_NS && self.state == state
+    }
+}
+
+impl Overview {
+    /// The overview for a viewer who may not see the names of keys, clients and users.
+    fn without_names(&self) -> Self {
+        let mut public = Self {
+            has_names: false,
+            hot_keys: Vec::new(),
+            prefixes: Vec::new(),
+            waits: Vec::new(),
+            largest_keys: Vec::new(),
+            slow_commands: Vec::new(),
+            clients: Vec::new(),
+            ..self.clone()
+        };
+        public.advice.waits.clear();
+        public.advice.rules.clear();
+        for event in &mut public.events {
+            event.details.clear();
+        }
+        public
     }
 }
 

@@ -10,7 +10,7 @@
 //! of at most [`PUBSUB_MESSAGE_MAX_BYTES`]. The locks are leaves.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,23 +18,21 @@ use tokio::sync::Notify;
 
 use larder_base::limits::{PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES};
 use larder_base::lock::Mutex;
-use larder_metrics::counters;
 
 /// Header of a record: the lengths of channel and message, 4 bytes each.
 const RECORD_HEADER_BYTES: usize = 8;
 
-counters! {
-    /// Forwarded messages since the start.
-    pub struct ForwardCounts {
-        /// Queued to connections, once per target node.
-        sent = CLUSTER_PUBSUB ["sent"];
-        /// Received from other nodes.
-        received = CLUSTER_PUBSUB ["received"];
-        /// Lost because a node was unreachable or too slow, once per target node.
-        dropped = CLUSTER_PUBSUB ["dropped"];
-        /// Received but not delivered: the queue was full, the sender is not a member, or the message was late.
-        refused = CLUSTER_PUBSUB ["refused"];
-    }
+/// Forwarded messages since the start.
+#[derive(Debug, Default)]
+pub struct ForwardCounts {
+    /// Queued to connections, once per target node.
+    pub sent: AtomicU64,
+    /// Received from other nodes.
+    pub received: AtomicU64,
+    /// Lost because a node was unreachable or too slow, once per target node.
+    pub dropped: AtomicU64,
+    /// Received but not delivered: the queue was full, the sender is not a member, or the message was late.
+    pub refused: AtomicU64,
 }
 
 /// Kind of the channels in a batch.

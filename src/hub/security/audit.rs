@@ -94,12 +94,7 @@ impl AuditLog {
 
 impl Hub {
     /// Writes an event of a client to the audit log.
-    pub fn audit(
-        &self,
-        client: &Client,
-        event: AuditEvent,
-        text: impl fmt::Display,
-    ) {
+    pub fn audit(&self, client: &Client, event: AuditEvent, text: impl fmt::Display) {
         self.security.audit.record(self.config.load().audit_log, self.clock.wall_ms(), client, event, text);
     }
 }

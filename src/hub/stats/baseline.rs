@@ -2,8 +2,8 @@
 //!
 //! The counters themselves only grow, as Prometheus requires, and only their workers write them.
 
+use crate::stats::workers::Totals;
 use larder_base::lock::Mutex;
-use larder_metrics::workers::Totals;
 use larder_store::memory::stats::RemovalStats;
 
 /// The counters at the last CONFIG RESETSTAT.

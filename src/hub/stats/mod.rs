@@ -1,5 +1,7 @@
-//! Statistics of INFO, SLOWLOG, LATENCY and HOTKEYS.
+//! Statistics of INFO, SLOWLOG, LATENCY and HOTKEYS. The crate `monitor` makes the metrics for Prometheus from them.
 //!
+//! - [`workers`], [`histogram`]: the counters on a request's path; relaxed loads and stores, no lock, no lookup by name
+//! - [`errors`]: error replies by code
 //! - [`baseline`]: counters at the last CONFIG RESETSTAT
 //! - [`latency`]: the latency monitor
 //! - [`rates`]: commands and bytes per second
@@ -7,19 +9,22 @@
 //! - [`usage`]: the most used keys and prefixes, which [`top`] counts
 
 pub mod baseline;
+pub mod errors;
+pub mod histogram;
 pub mod latency;
 pub mod rates;
 pub mod slowlog;
 pub mod top;
 pub mod usage;
+pub mod workers;
 
 use std::iter::repeat_with;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 
+use crate::stats::workers::{Totals, WorkerStats};
 use larder_base::limits::REPLACED_THREADS_MAX;
 use larder_base::lock::Mutex;
-use larder_metrics::workers::WorkerStats;
 use larder_store::curve::forecast::ReadTotals;
 
 /// All statistics of the server.
@@ -71,6 +76,11 @@ impl Stats {
         let replaced = self.replaced.iter().filter_map(OnceLock::get);
         let executing = self.workers.iter().chain([&self.script_thread, &self.import_thread]).chain(replaced);
         executing.map(Arc::as_ref).chain([&self.accept_thread])
+    }
+
+    /// The sum of the counters of all threads since the start.
+    pub fn totals(&self) -> Totals {
+        Totals::of(self.threads())
     }
 
     /// Number of changes to keys since the start.

@@ -44,11 +44,7 @@ impl Hub {
     /// Performs one bounded step of the invalidations after a slot loss; returns whether more steps follow.
     ///
     /// Start only when no command runs on these slots any more. The caller holds no shard lock.
-    pub fn invalidate_lost_slots(
-        &self,
-        is_lost: impl Fn(Slot) -> bool,
-        progress: &mut SlotLoss,
-    ) -> bool {
+    pub fn invalidate_lost_slots(&self, is_lost: impl Fn(Slot) -> bool, progress: &mut SlotLoss) -> bool {
         if self.tracking.take_lost_keys(is_lost, progress) {
             return true;
         }

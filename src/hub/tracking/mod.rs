@@ -48,7 +48,6 @@ use crate::clients::{Client, Clients, flag};
 use crate::tracking::invalidation::{Broadcast, InvalidationSender};
 use crate::tracking::other_nodes::Feeds;
 use larder_base::lock::{Mutex, RwLock};
-use larder_metrics::exporter::TrackingSample;
 use larder_store::key::Key;
 use larder_store::keyspace::Keyspace;
 use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
@@ -132,6 +131,20 @@ struct TrackingShard {
     used_bytes: AtomicUsize,
 }
 
+/// The size of client tracking at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TrackingTotals {
+    pub clients: u64,
+    /// Keys in the invalidation table.
+    pub keys: u64,
+    /// Pairs of key and client in the table.
+    pub items: u64,
+    /// Prefixes in broadcasting mode.
+    pub prefixes: u64,
+    /// Memory of the table.
+    pub bytes: u64,
+}
+
 /// The state of client tracking.
 #[derive(Debug)]
 pub struct Tracking {
@@ -207,8 +220,8 @@ impl Tracking {
     }
 
     /// Current totals for INFO and metrics. O(shards).
-    pub fn totals(&self) -> TrackingSample {
-        TrackingSample {
+    pub fn totals(&self) -> TrackingTotals {
+        TrackingTotals {
             clients: self.clients.load(Ordering::Relaxed) as u64,
             keys: self.keys.load(Ordering::Relaxed) as u64,
             items: self.items.load(Ordering::Relaxed) as u64,

@@ -19,7 +19,7 @@ use larder_command::core::subscriptions::Subscriptions;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::pubsub::forward::Scope;
-use larder_metrics::workers::WorkerStats;
+use larder_hub::stats::workers::WorkerStats;
 use larder_resp::ahead::ScannedRequests;
 use larder_resp::reply::{Proto, Reply};
 

@@ -206,11 +206,8 @@ pub(crate) fn rebind(addresses: &[SocketAddr], config: &Config) -> anyhow::Resul
     Ok(bound)
 }
 
-pub(crate) fn bind_one(
-    bind_address: BindAddress,
-    port: u16,
-    backlog: i32,
-) -> anyhow::Result<Option<BoundListener>> {
+/// Binds one address for TCP; `None` if the machine lacks an optional address, or the whole address family.
+pub fn bind_one(bind_address: BindAddress, port: u16, backlog: i32) -> anyhow::Result<Option<BoundListener>> {
     let address = SocketAddr::new(bind_address.ip, port);
     match listen_tcp(address, backlog).and_then(|listener| Ok((listener.local_addr()?, listener))) {
         Ok((local, listener)) => Ok(Some(BoundListener::Tcp(listener, local))),

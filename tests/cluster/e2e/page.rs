@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use larder::server::net::page::asset;
+use larder::monitor::asset;
 
 use crate::health::PORTS;
 use crate::support::browser::{Browser, has_browser};
@@ -52,7 +52,7 @@ fn row(name: &str) -> String {
 #[test]
 fn all_files_are_served_and_small() {
     let mut bytes = 0;
-    for entry in fs::read_dir(path("src/server/net/page")).expect("the page's folder") {
+    for entry in fs::read_dir(path("src/monitor/page")).expect("the page's folder") {
         let name = entry.expect("a file").file_name().into_string().expect("a name");
         if name != "mod.rs" {
             let served = asset(&format!("/{}", name.replace("index.html", "")));

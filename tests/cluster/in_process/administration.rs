@@ -1,11 +1,10 @@
 //! The cluster as operators see it: `larder cluster …`, probes and metrics.
 
-use larder::app::metrics_endpoint;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::hub::cluster::{AdminError, AdminRequest, NodeState, PeerStatus};
 use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
-use larder::server::net::http::NotReady;
+use larder::monitor::{Exporter, NotReady, readiness};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
@@ -108,7 +107,7 @@ fn status_estimates_the_end_of_rebalancing() {
     let left_ms = info.lines().find_map(|line| line.strip_prefix("cluster_rebalance_eta_ms:"));
     let left_ms: u64 = left_ms.and_then(|ms| ms.parse().ok()).expect("a number");
     assert!((300_000..=1_900_000).contains(&left_ms), "{left_ms}");
-    let page = metrics_endpoint::page(hub)();
+    let page = Exporter::new(hub).render();
     assert!(page.contains(&format!("\nlarder_cluster_slots_misplaced {left}\n")), "{page}");
 }
 
@@ -129,7 +128,7 @@ fn the_state_of_a_node_follows_its_lease_at_once() {
         (Some(state.to_owned()), Some(node_state.to_owned()), Some(String::new()))
     };
     assert_eq!(state(), shown("ok", "serving"));
-    assert_eq!(metrics_endpoint::readiness(&nodes[0].hub), Ok(()));
+    assert_eq!(readiness(&nodes[0].hub), Ok(()));
     nodes[0].set_node_status(&table, |_| {});
     nodes[0].hub.cluster.router.end_lease();
     assert_eq!(state(), shown("fail", "lease_expired"));
@@ -224,28 +223,29 @@ fn wait_ends_when_all_nodes_serve_their_share() {
 fn only_members_that_serve_slots_are_ready() {
     let (nodes, table) = cluster(1);
     let hub = &nodes[0].hub;
-    let page = metrics_endpoint::page(hub);
-    let metric = || page().lines().find_map(|line| line.strip_prefix("larder_ready ").map(str::to_owned));
-    assert_eq!(metrics_endpoint::readiness(hub), Ok(()));
+    let exporter = Exporter::new(hub);
+    let metric =
+        || exporter.render().lines().find_map(|line| line.strip_prefix("larder_ready ").map(str::to_owned));
+    assert_eq!(readiness(hub), Ok(()));
     assert_eq!(metric().as_deref(), Some("1"));
     nodes[0].set_node_status(&table, |node_status| {
         node_status.state = NodeState::Draining;
         node_status.reason = "12 slots left".to_owned();
     });
-    assert_eq!(metrics_endpoint::readiness(hub), Err(NotReady("draining: 12 slots left".to_owned())));
+    assert_eq!(readiness(hub), Err(NotReady("draining: 12 slots left".to_owned())));
     assert_eq!(metric().as_deref(), Some("0"));
     nodes[0].set_node_status(&table, |_| {});
     hub.cluster.router.end_lease();
-    assert_eq!(metrics_endpoint::readiness(hub), Err(NotReady("lease_expired".to_owned())));
+    assert_eq!(readiness(hub), Err(NotReady("lease_expired".to_owned())));
     hub.shutdown_signal.request(ShutdownMode::Immediate, "test");
-    assert_eq!(metrics_endpoint::readiness(hub), Err(NotReady("stopping".to_owned())));
+    assert_eq!(readiness(hub), Err(NotReady("stopping".to_owned())));
 }
 
 #[test]
 fn info_and_metrics_agree_on_rejected_connections() {
     let node = start_node(0);
     node.hub.stats.workers[0].connections_rejected.add(3);
-    let page = metrics_endpoint::page(&node.hub)();
+    let page = Exporter::new(&node.hub).render();
     assert!(page.contains("\nlarder_connections_rejected_total 3\n"), "{page}");
     let mut client = node.connect(false);
     let info = client.line("INFO stats").text();
@@ -266,7 +266,7 @@ fn metrics_include_the_view_of_other_members() {
         assert!(client.line(section).text().contains("cluster_members_alive:2\r\n"), "{section}");
     }
     assert!(client.line("MGET {a}1 {b}1").is_error());
-    let page = metrics_endpoint::page(&nodes[1].hub)();
+    let page = Exporter::new(&nodes[1].hub).render();
     for line in [
         "larder_cluster_members 2",
         "larder_cluster_members_alive 2",

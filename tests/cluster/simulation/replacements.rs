@@ -1,7 +1,7 @@
 //! Nodes without disks are replaced in a row. Each step waits only for the forecast, and none costs the quorum or a key.
 
-use larder::app::metrics_endpoint::readiness;
 use larder::cluster::forecast::Step;
+use larder::monitor::readiness;
 
 use crate::clients::ask;
 use crate::faults::heal;

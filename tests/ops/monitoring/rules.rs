@@ -5,7 +5,7 @@ use super::alerts::CAUSED;
 use super::prometheus;
 use super::support::deployed::{self, list, string};
 use super::support::tool;
-use larder::metrics::catalog::METRICS;
+use larder::monitor::METRICS;
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::process::Command;

@@ -122,10 +122,7 @@ fn a_release_needs_the_clean_commit_of_its_tag() {
     assert_refused("git tag v0.0.1 && docker/release v0.0.1", "but Cargo.toml has the version");
     assert_refused("git tag $TAG && touch new && docker/release $TAG", "the working tree has changes");
     assert_refused("rm new && DOCKER_HOST=unix:///none docker/release $TAG", "no Docker engine answers");
-    assert_refused(
-        ": >docs/CHANGELOG.md && git commit -qam second && docker/release $TAG",
-        "another commit",
-    );
+    assert_refused(": >docs/CHANGELOG.md && git commit -qam second && docker/release $TAG", "another commit");
     assert_refused("git tag --force $TAG && docker/release $TAG", "has no section");
 }
 

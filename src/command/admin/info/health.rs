@@ -4,7 +4,7 @@
 use crate::admin::info::{InfoContext, InfoText};
 use larder_cluster::forecast::Shortfall;
 use larder_cluster::slot_table::Member;
-use larder_hub::overview::checks::check_losses;
+use larder_hub::events::losses;
 
 pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let cx = &context.cx;
@@ -16,8 +16,8 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     if !cx.hub.cluster.is_enabled() {
         return;
     }
-    if let Some(loss) = check_losses(&cx.hub.events.recent(), cx.now_ms) {
-        text.field("health_loss", loss.finding);
+    if let Some(loss) = losses::describe_recent(&cx.hub.events.recent(), cx.now_ms) {
+        text.field("health_loss", loss);
     }
     let view = cx.hub.cluster.router.view();
     let address = |member: &Member| {

@@ -15,7 +15,7 @@ use crate::core::spec::flags::{LOADING, STALE};
 use crate::core::spec::rules::{GatewayRule, NodeMerge, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec, category};
 use larder_hub::clients::flag;
-use larder_metrics::workers::Totals;
+use larder_hub::stats::workers::Totals;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
@@ -193,7 +193,7 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // The Sentinel port shows no counters, and its clients must not lock the shards to collect them.
     if !is_sentinel {
         let hub = context.cx.hub;
-        context.totals = Totals::of(hub.stats.threads());
+        context.totals = hub.stats.totals();
         (context.since_reset, context.removals) =
             hub.stats.baseline.since(&context.totals, context.cx.data.removal_stats());
     }

@@ -13,10 +13,9 @@ use larder_base::version::{self, LARDER_VERSION};
 use larder_config::container;
 use larder_hub::Hub;
 use larder_hub::clients::{Client, flag};
+use larder_hub::memory::allocator;
 use larder_hub::pubsub::SubscriptionKind;
-use larder_metrics::allocator;
-use larder_metrics::counters::CounterSample;
-use larder_metrics::errors::ErrorCounts;
+use larder_hub::stats::errors::ErrorCounts;
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
@@ -311,7 +310,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("cluster_leads", u8::from(vitals.leader == Some(vitals.node_id)));
     text.field("cluster_migrations_active", view.table.migrations().len());
     text.field("cluster_redirects", context.cx.hub.stats.redirects());
-    for CounterSample { name, count, .. } in cluster.counters.samples() {
+    for (name, count) in cluster.counters.by_name() {
         text.field(&format!("cluster_{name}"), count);
     }
 }

@@ -2,10 +2,9 @@
 //!
 //! Steps begin at multiples of their duration in Unix time, so the steps of all nodes can be added.
 
-use crate::Hub;
-use crate::overview::model::{Load, Series};
-use larder_metrics::histogram::Distribution;
-use larder_metrics::workers::Totals;
+use larder_hub::Hub;
+use larder_hub::overview::model::{Load, Series};
+use larder_hub::stats::histogram::Distribution;
 
 /// The duration and the number of the steps of a series.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +24,7 @@ const LAG_STEPS_MAX: u64 = 3;
 /// The counters of a node since its start.
 #[derive(Clone, Debug, Default)]
 struct Counters {
-    /// Requests, hits, misses, evictions and errors, as in [`Series::counts`].
+    /// Requests, hits, misses, evictions and errors, as in [`counts`].
     counts: [u64; 5],
     latency: Distribution,
     used_bytes: u64,
@@ -51,7 +50,7 @@ impl History {
         if let Some(removals) = hub.keyspace.removals_unless_busy() {
             self.evictions = removals.evicted;
         }
-        let totals = Totals::of(hub.stats.threads());
+        let totals = hub.stats.totals();
         let mut latency = Distribution::default();
         for command in &totals.commands {
             latency.merge(&command.latency);
@@ -86,7 +85,7 @@ impl History {
         let from = series.requests.len().saturating_sub(PRESENT_STEPS);
         let seconds = (series.requests.len() - from).max(1) as f64;
         let [requests, hits, misses, evictions, errors] =
-            series.counts().map(|column| column[from..].iter().sum::<u64>() as f64 / seconds);
+            counts(series).map(|column| column[from..].iter().sum::<u64>() as f64 / seconds);
         let p99_us = series.p99_us[from..].iter().copied().max().unwrap_or(0);
         Load { requests, hits, misses, evictions, errors, p99_us, ..Load::default() }
     }
@@ -102,17 +101,17 @@ struct Recorder {
 
 impl Recorder {
     fn new(resolution: Resolution, now_ms: u64) -> Self {
-        let series = Series::zeros(resolution, now_ms / resolution.step_ms, 0);
+        let series = zeros(resolution, now_ms / resolution.step_ms, 0);
         Self { resolution, series, before: Counters::default() }
     }
 
     fn record(&mut self, now: &Counters, now_ms: u64) {
         let Resolution { step_ms, steps_max } = self.resolution;
         let end = now_ms / step_ms;
-        let known_end = self.series.end_step();
+        let known_end = end_step(&self.series);
         if end.abs_diff(known_end) > steps_max || end + LAG_STEPS_MAX < known_end {
             // The system's clock was changed, so the recorded steps no longer fit its times.
-            self.series = Series::zeros(self.resolution, end, 0);
+            self.series = zeros(self.resolution, end, 0);
             self.before = now.clone();
             return;
         }
@@ -121,7 +120,7 @@ impl Recorder {
             return;
         }
         // More than one step has passed if this process was paused or starved.
-        for (at, column) in self.series.counts_mut().into_iter().enumerate() {
+        for (at, column) in counts_mut(&mut self.series).into_iter().enumerate() {
             let count = now.counts[at].saturating_sub(self.before.counts[at]);
             column.extend((0..steps).map(|step| count / steps + u64::from(step < count % steps)));
         }
@@ -129,90 +128,89 @@ impl Recorder {
         let p99_us = now.latency.since(&self.before.latency).quantile_us(0.99).ceil() as u64;
         self.series.p99_us.resize(length, p99_us);
         self.series.used_bytes.resize(length, now.used_bytes);
-        self.series.drop_oldest(length.saturating_sub(steps_max as usize));
+        drop_oldest(&mut self.series, length.saturating_sub(steps_max as usize));
         self.before = now.clone();
     }
 }
 
-impl Series {
-    fn zeros(resolution: Resolution, first_step: u64, steps: u64) -> Self {
-        let zeros = || vec![0; steps as usize];
-        Self {
-            start_ms: first_step.saturating_mul(resolution.step_ms),
-            step_ms: resolution.step_ms,
-            requests: zeros(),
-            hits: zeros(),
-            misses: zeros(),
-            evictions: zeros(),
-            errors: zeros(),
-            p99_us: zeros(),
-            used_bytes: zeros(),
+/// A series of zeros that begins with this step.
+fn zeros(resolution: Resolution, first_step: u64, steps: u64) -> Series {
+    let column = || vec![0; steps as usize];
+    Series {
+        start_ms: first_step.saturating_mul(resolution.step_ms),
+        step_ms: resolution.step_ms,
+        requests: column(),
+        hits: column(),
+        misses: column(),
+        evictions: column(),
+        errors: column(),
+        p99_us: column(),
+        used_bytes: column(),
+    }
+}
+
+/// The sum of the series of nodes that have answered, and of `former` ones. The first one is that of this node.
+pub fn sum(resolution: Resolution, current: &[&Series], former: &[&Series]) -> Series {
+    let own_end = current.first().map_or(0, |own| end_step(own));
+    // Otherwise the last step would lack the nodes whose report is a moment older.
+    let ends = current.iter().map(|series| end_step(series));
+    let end = ends.filter(|end| own_end.abs_diff(*end) <= LAG_STEPS_MAX).min().unwrap_or(own_end);
+    let all = || current.iter().chain(former);
+    let oldest = all().map(|series| first_step(series)).min().unwrap_or(end);
+    let first = oldest.clamp(end.saturating_sub(resolution.steps_max), end);
+    let mut sum = zeros(resolution, first, end - first);
+    for series in all() {
+        add(&mut sum, series);
+    }
+    sum
+}
+
+/// Adds the steps of `other` that `total` has, too.
+fn add(total: &mut Series, other: &Series) {
+    let total_skip = first_step(other).saturating_sub(first_step(total)) as usize;
+    let other_skip = first_step(total).saturating_sub(first_step(other)) as usize;
+    let combine = |sums: &mut [u64], values: &[u64], operation: fn(u64, u64) -> u64| {
+        for (sum, value) in sums.iter_mut().skip(total_skip).zip(values.iter().skip(other_skip)) {
+            *sum = operation(*sum, *value);
         }
+    };
+    for (sums, values) in counts_mut(total).into_iter().zip(counts(other)) {
+        combine(sums, values, u64::saturating_add);
     }
+    combine(&mut total.p99_us, &other.p99_us, u64::max);
+    combine(&mut total.used_bytes, &other.used_bytes, u64::saturating_add);
+}
 
-    /// The sum of the series of nodes that have answered, and of `former` ones. The first one is that of this node.
-    pub fn sum(resolution: Resolution, current: &[&Self], former: &[&Self]) -> Self {
-        let own_end = current.first().map_or(0, |own| own.end_step());
-        // Otherwise the last step would lack the nodes whose report is a moment older.
-        let ends = current.iter().map(|series| series.end_step());
-        let end = ends.filter(|end| own_end.abs_diff(*end) <= LAG_STEPS_MAX).min().unwrap_or(own_end);
-        let all = || current.iter().chain(former);
-        let oldest = all().map(|series| series.first_step()).min().unwrap_or(end);
-        let first = oldest.clamp(end.saturating_sub(resolution.steps_max), end);
-        let mut sum = Self::zeros(resolution, first, end - first);
-        for series in all() {
-            sum.add(series);
-        }
-        sum
+fn drop_oldest(series: &mut Series, steps: usize) {
+    series.start_ms += steps as u64 * series.step_ms;
+    for column in counts_mut(series) {
+        column.drain(..steps);
     }
+    series.p99_us.drain(..steps);
+    series.used_bytes.drain(..steps);
+}
 
-    /// Adds the steps of `other` that this series has, too.
-    fn add(&mut self, other: &Self) {
-        let own_skip = other.first_step().saturating_sub(self.first_step()) as usize;
-        let other_skip = self.first_step().saturating_sub(other.first_step()) as usize;
-        let combine = |sums: &mut [u64], values: &[u64], operation: fn(u64, u64) -> u64| {
-            for (sum, value) in sums.iter_mut().skip(own_skip).zip(values.iter().skip(other_skip)) {
-                *sum = operation(*sum, *value);
-            }
-        };
-        for (sums, values) in self.counts_mut().into_iter().zip(other.counts()) {
-            combine(sums, values, u64::saturating_add);
-        }
-        combine(&mut self.p99_us, &other.p99_us, u64::max);
-        combine(&mut self.used_bytes, &other.used_bytes, u64::saturating_add);
-    }
+fn first_step(series: &Series) -> u64 {
+    series.start_ms / series.step_ms.max(1)
+}
 
-    fn drop_oldest(&mut self, steps: usize) {
-        self.start_ms += steps as u64 * self.step_ms;
-        for column in self.counts_mut() {
-            column.drain(..steps);
-        }
-        self.p99_us.drain(..steps);
-        self.used_bytes.drain(..steps);
-    }
+fn end_step(series: &Series) -> u64 {
+    first_step(series).saturating_add(series.requests.len() as u64)
+}
 
-    fn first_step(&self) -> u64 {
-        self.start_ms / self.step_ms.max(1)
-    }
+/// The columns that count something in each step.
+fn counts(series: &Series) -> [&Vec<u64>; 5] {
+    [&series.requests, &series.hits, &series.misses, &series.evictions, &series.errors]
+}
 
-    fn end_step(&self) -> u64 {
-        self.first_step().saturating_add(self.requests.len() as u64)
-    }
-
-    /// The columns that count something in each step.
-    fn counts(&self) -> [&Vec<u64>; 5] {
-        [&self.requests, &self.hits, &self.misses, &self.evictions, &self.errors]
-    }
-
-    fn counts_mut(&mut self) -> [&mut Vec<u64>; 5] {
-        [&mut self.requests, &mut self.hits, &mut self.misses, &mut self.evictions, &mut self.errors]
-    }
+fn counts_mut(series: &mut Series) -> [&mut Vec<u64>; 5] {
+    [&mut series.requests, &mut series.hits, &mut series.misses, &mut series.evictions, &mut series.errors]
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Counters, RECENT, Recorder};
-    use crate::overview::model::Series;
+    use larder_hub::overview::model::Series;
 
     fn after(requests: u64) -> Counters {
         Counters { counts: [requests, 0, 0, 0, 0], used_bytes: 9, ..Counters::default() }
@@ -255,11 +253,11 @@ mod tests {
         let own = series(102, &[1, 1, 1, 1]);
         let older_report = series(103, &[10, 10]);
         let dead = series(100, &[100, 100, 100]);
-        let sum = Series::sum(RECENT, &[&own, &older_report], &[&dead]);
+        let sum = super::sum(RECENT, &[&own, &older_report], &[&dead]);
         assert_eq!(sum.start_ms, 100_000);
         assert_eq!(sum.requests, [100, 100, 101, 11, 11]);
         let wrong_clock = series(5, &[7]);
-        let sum = Series::sum(RECENT, &[&own, &wrong_clock], &[]);
+        let sum = super::sum(RECENT, &[&own, &wrong_clock], &[]);
         assert!(sum.requests.ends_with(&[0, 1, 1, 1, 1]), "{sum:?}");
     }
 }

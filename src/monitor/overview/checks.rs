@@ -5,68 +5,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::Hub;
-use crate::events::{Event, EventKind};
-use crate::overview::model::Check;
 use larder_base::text::{counted, duration, printable};
 use larder_cluster::slot_table::SlotTable;
 use larder_config::Config;
 use larder_config::params::PARAMS;
 use larder_config::tls::EXPIRY_WARNING_MS;
+use larder_hub::Hub;
+use larder_hub::events::{Event, losses};
+use larder_hub::overview::model::Check;
+use larder_hub::overview::report::{Certificate, Setup, Snapshot};
 
 /// Nodes, zones or parameters that a finding names in one list. It counts the others.
 const LISTED_MAX: usize = 3;
-/// Time for which a loss of keys stays among the failed checks.
-const LOSS_SHOWN_MS: u64 = 24 * 3_600_000;
 /// Parameters with the name of another server or its user. Only a single server uses them.
 const PRIMARY_PARAMETERS: [&str; 2] = ["replicaof", "masteruser"];
 /// The parameter with prefixes of keys. Nodes compare a checksum of its value.
 const RULES_PARAMETER: &str = "prefix-rule";
 
-/// One node's part of the checks.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Setup {
-    /// The parameters that should be equal on all nodes, by their name.
-    settings: BTreeMap<String, String>,
-    /// `None` without `dir`.
-    snapshot: Option<Snapshot>,
-    /// The certificate that expires first; `None` without TLS.
-    certificate: Option<Certificate>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Snapshot {
-    /// Unix time; `None` if this process has saved none.
-    saved_ms: Option<u64>,
-    /// Whether the last attempt has failed.
-    has_failed: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Certificate {
-    /// The parameter with its file.
-    parameter: String,
-    /// Unix time.
-    expires_ms: u64,
-}
-
-impl Setup {
-    /// The present setup of this node.
-    pub fn of(hub: &Hub) -> Self {
-        let config = hub.config.load();
-        let snapshot = (!config.dir.is_empty()).then(|| {
-            let save = &hub.persistence.status().save;
-            let saved_ms = (save.succeeded_ms != 0).then_some(save.succeeded_ms);
-            Snapshot { saved_ms, has_failed: save.error.is_some() }
-        });
-        let first_expiry = hub.security.certificate_expiries().into_iter().min_by_key(|expiry| expiry.at_ms);
-        let certificate = first_expiry
-            .map(|expiry| Certificate { parameter: expiry.parameter.to_owned(), expires_ms: expiry.at_ms });
-        Self { settings: shared_settings(&config), snapshot, certificate }
-    }
+/// The present setup of this node.
+pub fn own_setup(hub: &Hub) -> Setup {
+    let config = hub.config.load();
+    let snapshot = (!config.dir.is_empty()).then(|| {
+        let save = &hub.persistence.status().save;
+        let saved_ms = (save.succeeded_ms != 0).then_some(save.succeeded_ms);
+        Snapshot { saved_ms, has_failed: save.error.is_some() }
+    });
+    let first_expiry = hub.security.certificate_expiries().into_iter().min_by_key(|expiry| expiry.at_ms);
+    let certificate = first_expiry
+        .map(|expiry| Certificate { parameter: expiry.parameter.to_owned(), expires_ms: expiry.at_ms });
+    Setup { settings: shared_settings(&config), snapshot, certificate }
 }
 
 fn shared_settings(config: &Config) -> BTreeMap<String, String> {
@@ -112,14 +81,7 @@ pub fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: u64) ->
 /// Shows the latest loss among the events, which are ordered by time. A loss is no matter of the cluster's health,
 /// because all slots are served again, and no step can undo it.
 pub fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
-    let age_ms = |event: &Event| now_ms.saturating_sub(event.at_ms);
-    let mut losses =
-        events.iter().filter(|event| event.kind == EventKind::KeysLost && age_ms(event) < LOSS_SHOWN_MS);
-    let latest = losses.next_back()?;
-    let mut finding = format!("{} ago, {}", duration(age_ms(latest)), latest.text);
-    if let earlier @ 1.. = losses.count() as u64 {
-        finding += &format!("; {} before that", counted(earlier, "more time"));
-    }
+    let finding = losses::describe_recent(events, now_ms)?;
     let next_step = "See the cause with `larder events`, and write the keys again if they were no cache; \
         this notice ends after a day";
     Some(failed("Lost keys", finding, next_step.to_owned()))
@@ -244,12 +206,13 @@ fn check_zones(table: &SlotTable) -> Option<Check> {
 #[cfg(test)]
 mod tests {
     use super::{Certificate, CheckedNode, Setup, Snapshot, check_losses, list, run, shared_settings};
-    use crate::overview::model::Check;
     use larder_base::limits::REPLICAS_MAX;
     use larder_cluster::id::NodeProcess;
     use larder_cluster::placement::NO_OWNER;
     use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
     use larder_config::{Config, param};
+    use larder_hub::events::EventKind;
+    use larder_hub::overview::model::Check;
 
     const DAY_MS: u64 = 86_400_000;
     const NOW_MS: u64 = 1000 * DAY_MS;
@@ -396,8 +359,7 @@ mod tests {
 
     #[test]
     fn a_loss_is_shown_for_a_day() {
-        let loss =
-            |at_ms| super::Event::new(String::new(), at_ms, super::EventKind::KeysLost, "text".to_owned());
+        let loss = |at_ms| super::Event::new(String::new(), at_ms, EventKind::KeysLost, "text".to_owned());
         let events = [loss(NOW_MS - 1000), loss(NOW_MS)];
         let finding = |now_ms| check_losses(&events, now_ms).map(|check| check.finding);
         assert_eq!(finding(NOW_MS + 300_000).unwrap(), "5 min ago, text; 1 more time before that");

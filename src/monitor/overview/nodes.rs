@@ -1,11 +1,11 @@
 //! The nodes and their slots in the overview: the slot table, completed by the reports of the nodes that answer.
 
-use crate::overview::model::{Condition, DatabaseRow, NodeRow, SlotRun};
-use crate::overview::report::Report;
 use larder_base::slot::SLOT_COUNT;
 use larder_base::text::{counted, duration};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{Member, MembershipState, SlotRange, SlotTable};
+use larder_hub::overview::model::{Condition, DatabaseRow, NodeRow, SlotRun};
+use larder_hub::overview::report::Report;
 
 /// The inputs for the rows of the members.
 pub struct ClusterSources<'a> {

@@ -3,8 +3,8 @@
 //! Counters only grow, as Prometheus requires. CONFIG RESETSTAT cannot reset them, since a second writer would
 //! lose counts. INFO instead subtracts the [`Totals`] saved at the last reset.
 
-use crate::errors::ErrorCounts;
-use crate::histogram::{Distribution, Histogram};
+use crate::stats::errors::ErrorCounts;
+use crate::stats::histogram::{Distribution, Histogram};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use ahash::RandomState;
 
+use crate::http::viewer::{HttpPeer, Refusal, Viewer};
 use larder_base::lock::Mutex;
 use larder_command::acl::check::DenialContext;
 use larder_command::acl::login::{self, ATTEMPT_DELAY_MS, FREE_ATTEMPTS, PasswordAttempt};
@@ -15,7 +16,6 @@ use larder_hub::clients::Client;
 use larder_hub::security::audit::AuditEvent;
 use larder_hub::security::entrance::Visitor;
 use larder_hub::security::user::DEFAULT_USER;
-use larder_server::net::viewer::{HttpPeer, Refusal, Viewer};
 
 /// Groups of addresses that share a budget of wrong passwords.
 const ADDRESS_GROUPS: usize = 256;
@@ -124,7 +124,7 @@ mod tests {
     use std::net::IpAddr;
 
     use super::PageAccess;
-    use larder_server::net::viewer::Refusal;
+    use crate::http::viewer::Refusal;
 
     #[test]
     fn wrong_passwords_are_slowed_down() {

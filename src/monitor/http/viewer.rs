@@ -72,7 +72,7 @@ impl Viewer {
 fn login(headers: &HeaderMap) -> Option<Login> {
     let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let pair = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    let colon = memchr::memchr(b':', &pair)?;
+    let colon = pair.iter().position(|&byte| byte == b':')?;
     Some(Login {
         user: String::from_utf8_lossy(&pair[..colon]).into_owned(),
         password: pair[colon + 1..].to_vec(),

@@ -1,4 +1,21 @@
 //! The thread that records the history of this node, and makes its reports and the overview when a viewer asks.
+//!
+//! Each node makes a report on itself. The node that a viewer asks fetches the reports of the others, and merges them
+//! with its own slot table and verdict. That needs no leader and no lease. The types are in [`larder_hub::overview`].
+//!
+//! - `report`: the part of this node, with its `history`
+//! - `merge`: the overview from all reports, with the rows of the `nodes`
+//! - `checks`: checks of the setup
+//! - `advice`: the worth of more or less memory, and suggested rules
+//! - `waits`: the waits in vain under GUARD, and the advice on them
+
+mod advice;
+mod checks;
+mod history;
+mod merge;
+mod nodes;
+mod report;
+mod waits;
 
 use std::cell::RefCell;
 use std::io;
@@ -12,23 +29,23 @@ use tokio::runtime::Builder;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
+use crate::overview::history::{History, RECENT};
+use crate::overview::merge::{OwnView, Reports};
 use larder_base::rng::Rng;
 use larder_cluster::forecast::Step;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
-use larder_hub::overview::history::{History, RECENT};
+use larder_hub::overview::clients::ClientRates;
 use larder_hub::overview::keys::{KeyExaminer, KeyUsage};
-use larder_hub::overview::merge::{OwnView, Reports};
 use larder_hub::overview::model::Connect;
-use larder_hub::overview::report::{Report, Reporter};
-use larder_hub::overview::service::{RenderedOverview, TimedReport};
-use larder_peer::reports::REPORT_TIMEOUT;
+use larder_hub::overview::report::Report;
+use larder_hub::overview::service::{REPORT_TIMEOUT, RenderedOverview, TimedReport};
 
 /// Longest wait of a report for the examination of the keys. After it, the report has the previous result.
 const EXAMINATION_WAIT: Duration = Duration::from_millis(200);
 
-/// Starts the thread, which ends with the process. `addresses` are those of the client port.
-pub fn start(hub: &Arc<Hub>, addresses: &[SocketAddr]) -> io::Result<()> {
+/// Starts the thread of the overview, which ends with the process. `addresses` are those of the client port.
+pub fn start_overview(hub: &Arc<Hub>, addresses: &[SocketAddr]) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_time().thread_name("larder-keys").build()?;
     let hub = Arc::clone(hub);
     let address = addresses.first().copied();
@@ -52,14 +69,14 @@ async fn record_history(hub: &Hub, history: &RefCell<History>) {
 }
 
 async fn make_reports(hub: &Arc<Hub>, history: &RefCell<History>) {
-    let mut reporter = Reporter::default();
+    let mut clients = ClientRates::default();
     let mut examination = Examination::default();
     loop {
         hub.overviews.own_report.wanted().await;
         let begun_ns = hub.clock.mono_ns();
         let usage = examination.latest(hub).await;
         let health = hub.health();
-        let report = Arc::new(reporter.report(hub, &history.borrow(), usage));
+        let report = Arc::new(report::own_report(hub, &history.borrow(), &mut clients, usage));
         increment(&hub.overviews.reports_made);
         hub.overviews.own_report.publish(TimedReport { report, begun_ns, health });
     }

@@ -4,19 +4,19 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::events;
 use crate::overview::advice::{advise, describe_use};
 use crate::overview::checks::{self, CheckedNode};
-use crate::overview::history::{HOUR, RECENT};
-use crate::overview::keys::{ROWS_MAX, main_prefixes};
-use crate::overview::model::{Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series};
+use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
-use crate::overview::report::Report;
 use crate::overview::waits;
 use larder_cluster::forecast::Obstacle;
 use larder_cluster::health::{Health, Verdict};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
+use larder_hub::events;
+use larder_hub::overview::keys::{ROWS_MAX, main_prefixes};
+use larder_hub::overview::model::{Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series};
+use larder_hub::overview::report::Report;
 
 /// Processes that have ended or do not answer, whose last report is kept for its history and events.
 const FORMER_REPORTS_MAX: usize = 32;
@@ -62,7 +62,7 @@ impl Reports {
         let sum_series = |resolution, series_of: fn(&Report) -> &Series| {
             let current: Vec<&Series> = current.iter().copied().map(series_of).collect();
             let former: Vec<&Series> = former.iter().copied().map(series_of).collect();
-            Series::sum(resolution, &current, &former)
+            history::sum(resolution, &current, &former)
         };
         let nodes = node_rows(&view, &current, &former);
         let layout = view.table.map(|table| Layout::new(table, &nodes));
@@ -188,26 +188,4 @@ fn stop_obstacle(overview: &Overview, forecast: Option<Obstacle>) -> Option<Stri
         return Some(format!("{} is {}", node.name, node.condition.name()));
     }
     forecast.map(|obstacle| obstacle.reason)
-}
-
-impl Overview {
-    /// The overview for a viewer who may not see the names of keys, clients and users.
-    pub fn without_names(&self) -> Self {
-        let mut public = Self {
-            has_names: false,
-            hot_keys: Vec::new(),
-            prefixes: Vec::new(),
-            waits: Vec::new(),
-            largest_keys: Vec::new(),
-            slow_commands: Vec::new(),
-            clients: Vec::new(),
-            ..self.clone()
-        };
-        public.advice.waits.clear();
-        public.advice.rules.clear();
-        for event in &mut public.events {
-            event.details.clear();
-        }
-        public
-    }
 }

@@ -5,6 +5,12 @@
 //! connections at a time, short headers, no body, and a time limit bound its cost. It is read-only, and needs a
 //! password only for the names in the overview, so it listens on loopback by default. With `tls-metrics`, a client
 //! certificate can protect `/metrics` and the overview.
+//!
+//! - `viewer`: the sender of a request for the overview
+//! - `access`: decides whether a viewer may see names
+
+mod access;
+mod viewer;
 
 use std::convert::Infallible;
 use std::io;
@@ -33,42 +39,68 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-use crate::net::listener::{self, BoundListener};
-use crate::net::page;
-use crate::net::viewer::{HttpPeer, Refusal, Viewer};
+use crate::exporter::Exporter;
+use crate::http::access::PageAccess;
+use crate::http::viewer::{HttpPeer, Refusal, Viewer};
+use crate::page;
+use crate::readiness::{NotReady, readiness};
 use larder_base::limits::{
     ACCEPT_BACKOFF_MS, HTTP_BACKLOG, HTTP_CONNECTION_MAX_MS, HTTP_CONNECTIONS_MAX, HTTP_HEADER_MAX_BYTES,
     HTTP_HEADERS_MAX,
 };
 use larder_config::Config;
 use larder_config::tls::TlsConfigs;
+use larder_hub::Hub;
 use larder_hub::security::admission::Admission;
+use larder_server::net::listener::{self, BoundListener};
 
 /// Renders the metrics. Called for each request to `/metrics`, one at a time.
-pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
+type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// Gives the overview in JSON, with the names that the viewer may see. Called for each request to `/overview.json`.
-pub type OverviewSource = Arc<dyn Fn(Viewer) -> BoxFuture<'static, Result<Bytes, Refusal>> + Send + Sync>;
-
-/// The reason why the server accepts no requests, in one line.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct NotReady(pub String);
+type OverviewSource = Arc<dyn Fn(Viewer) -> BoxFuture<'static, Result<Bytes, Refusal>> + Send + Sync>;
 
 /// Checks whether the server accepts requests, or returns the reason in one line. Called for each request to
 /// `/readyz`.
-pub type ReadinessCheck = Arc<dyn Fn() -> Result<(), NotReady> + Send + Sync>;
+type ReadinessCheck = Arc<dyn Fn() -> Result<(), NotReady> + Send + Sync>;
 
 /// Returns the present certificates. Called for each connection.
-pub type TlsSource = Arc<dyn Fn() -> Option<Arc<TlsConfigs>> + Send + Sync>;
+type TlsSource = Arc<dyn Fn() -> Option<Arc<TlsConfigs>> + Send + Sync>;
 
 /// The parts of the server that the HTTP port needs.
 #[derive(Clone)]
-pub struct HttpSources {
-    pub metrics: MetricsRenderer,
-    pub overview: OverviewSource,
-    pub readiness: ReadinessCheck,
-    pub tls: TlsSource,
+struct HttpSources {
+    metrics: MetricsRenderer,
+    overview: OverviewSource,
+    readiness: ReadinessCheck,
+    tls: TlsSource,
+}
+
+impl HttpSources {
+    fn of(hub: &Arc<Hub>) -> Self {
+        let exporter = Exporter::new(hub);
+        let for_readiness = Arc::clone(hub);
+        let for_tls = Arc::clone(hub);
+        Self {
+            metrics: Arc::new(move || exporter.render()),
+            overview: overview_source(hub),
+            readiness: Arc::new(move || readiness(&for_readiness)),
+            tls: Arc::new(move || for_tls.security.tls.read().clone()),
+        }
+    }
+}
+
+fn overview_source(hub: &Arc<Hub>) -> OverviewSource {
+    let hub = Arc::clone(hub);
+    let access = PageAccess::default();
+    Arc::new(move |viewer| {
+        let hub = Arc::clone(&hub);
+        let shows_names = access.shows_names(&hub, &viewer);
+        Box::pin(async move {
+            let has_names = shows_names?;
+            Ok(hub.overview().await.json(has_names))
+        })
+    })
 }
 
 /// The thread that renders the metrics ends after this time without a scrape.
@@ -107,13 +139,13 @@ impl HttpServer {
         Ok(bound)
     }
 
-    /// Serves the bound listeners, or returns `None` if there are none.
+    /// Serves the bound listeners, or returns `None` if there are none. Call it once the server accepts clients.
     /// On error nothing is running, and the message is a single line.
-    pub fn start(bound: Vec<BoundListener>, sources: HttpSources) -> anyhow::Result<Option<Self>> {
+    pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> anyhow::Result<Option<Self>> {
         if bound.is_empty() {
             return Ok(None);
         }
-        Self::spawn(bound, sources).map(Some).context("cannot start the HTTP port")
+        Self::spawn(bound, HttpSources::of(hub)).map(Some).context("cannot start the HTTP port")
     }
 
     fn spawn(bound: Vec<BoundListener>, sources: HttpSources) -> io::Result<Self> {
@@ -174,7 +206,7 @@ fn run(
 }
 
 /// Serves a listener until `shutdown` completes, and then cuts its open connections.
-pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Future<Output = ()>) {
+async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Future<Output = ()>) {
     let mut admission = Admission::new(HTTP_CONNECTIONS_MAX);
     let pages = Pages { sources, render_turn: Arc::new(Mutex::new(())) };
     // Dropped with all its tasks at the end of this function.
@@ -320,9 +352,9 @@ fn response(status: StatusCode, kind: HeaderValue, body: impl Into<Bytes>) -> Re
 #[cfg(test)]
 mod tests {
     use super::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource, ReadinessCheck};
-    use crate::net::listener;
     use larder_base::limits::HTTP_CONNECTIONS_MAX;
     use larder_config::types::BindAddress;
+    use larder_server::net::listener;
     use std::io::{Read, Write};
     use std::net::{SocketAddr, TcpStream};
     use std::sync::Arc;

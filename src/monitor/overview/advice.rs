@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use crate::Hub;
-use crate::overview::model::{Advice, CurvePoint, Load, PrefixRow, Series, SuggestedRule};
 use larder_base::text::{count, counted, size};
+use larder_hub::overview::keys::NodeCurve;
+use larder_hub::overview::model::{Advice, CurvePoint, Load, PrefixRow, Series, SuggestedRule};
 use larder_store::curve::forecast::{FACTORS, LIMIT_MIN_BYTES, Obstacle, PRESENT, Prediction};
 
 /// A smaller difference of hit ratios would be shown as 0.0 points.
@@ -23,26 +21,6 @@ const TTL_SECONDS: u64 = 86_400;
 const REPEATED_MISSES_MIN: u64 = 20;
 /// Characters besides letters and digits that mean nothing within double quotes, to shells and to redis-cli.
 const PLAIN_CHARACTERS: &str = ":_-./@#=+,{}|~ ";
-
-/// One node's part of the curve of hit ratios.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeCurve {
-    limit_bytes: u64,
-    prediction: Result<Prediction, Obstacle>,
-}
-
-impl Default for NodeCurve {
-    fn default() -> Self {
-        Self { limit_bytes: 0, prediction: Err(Obstacle::FewReads) }
-    }
-}
-
-impl NodeCurve {
-    /// The present curve of this node. It takes no lock of a shard.
-    pub fn of(hub: &Hub) -> Self {
-        Self { limit_bytes: hub.keyspace.limit_bytes(), prediction: hub.keyspace.curve.predict() }
-    }
-}
 
 /// The advice for all nodes together.
 pub fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[PrefixRow]) -> Advice {
@@ -226,7 +204,7 @@ fn suggest_rule(row: &PrefixRow, names_database: bool) -> Option<SuggestedRule> 
 #[cfg(test)]
 mod tests {
     use super::{NodeCurve, advise};
-    use crate::overview::model::PrefixRow;
+    use larder_hub::overview::model::PrefixRow;
     use larder_store::curve::forecast::{Obstacle, Prediction};
 
     fn node(hit_ratios: [f64; 7], reads_per_second: f64) -> NodeCurve {

@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::Hub;
-use crate::cache::key_shapes::STOPPED_SHAPES_MAX;
 use crate::overview::advice::rule_prefix;
-use crate::overview::keys::ROWS_MAX;
-use crate::overview::model::{Advice, SuggestedRule, WaitRow};
 use larder_base::text::{count, counted, duration, printable};
+use larder_hub::Hub;
+use larder_hub::cache::key_shapes::STOPPED_SHAPES_MAX;
+use larder_hub::overview::keys::ROWS_MAX;
+use larder_hub::overview::model::{Advice, SuggestedRule, WaitRow};
 
 /// Prefixes that the advice describes.
 const DESCRIBED_ROWS_MAX: usize = 5;

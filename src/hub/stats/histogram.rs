@@ -24,10 +24,12 @@ pub const POWERS_OF_TWO: u32 = TICK_BITS_MAX - MICROSECOND_BITS;
 const _: () = assert!(BUCKET_COUNT == 544);
 
 /// 1.0244 × ns, within 0.05 % of 1024 / 1000.
+#[inline]
 fn ticks(ns: u64) -> u64 {
     (ns.min(1 << 40) * 1049) >> 10
 }
 
+#[inline]
 fn bucket_of(ticks: u64) -> usize {
     if ticks < BUCKETS_PER_OCTAVE as u64 {
         return ticks as usize;

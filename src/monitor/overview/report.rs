@@ -1,0 +1,83 @@
+//! Makes the report of this node.
+
+use crate::overview::history::History;
+use crate::overview::{checks, waits};
+use larder_base::text::printable;
+use larder_base::version;
+use larder_cluster::forecast::Awaited;
+use larder_hub::Hub;
+use larder_hub::cluster::NodeState;
+use larder_hub::overview::clients::ClientRates;
+use larder_hub::overview::keys::{KeyUsage, ROWS_MAX};
+use larder_hub::overview::model::{Condition, Load, SlowCommand};
+use larder_hub::overview::report::Report;
+
+/// The present report. It takes no lock of a shard.
+pub fn own_report(hub: &Hub, history: &History, clients: &mut ClientRates, usage: KeyUsage) -> Report {
+    let name = hub.node_name();
+    let (condition, waits_for) = condition(hub);
+    Report {
+        id: hub.cluster.status().node_id,
+        run_id: hub.process.run_id.clone(),
+        zone: hub.config.load().cluster_zone.clone(),
+        version: version::with_commit(),
+        started_ms: hub.process.started_ms,
+        condition,
+        waits_for,
+        problem: hub.own_problem(&name),
+        load: Load {
+            keys: usage.keys,
+            clients: hub.clients.connected() as u64,
+            used_bytes: hub.keyspace.counted_bytes(),
+            limit_bytes: hub.keyspace.limit_bytes(),
+            ..history.present_load()
+        },
+        saved_loads: hub.stats.threads().map(|stats| stats.saved_loads.get()).sum(),
+        recent: history.recent().clone(),
+        hour: history.hour().clone(),
+        events: hub.events.recent(),
+        usage,
+        slow_commands: slow_commands(hub, &name),
+        clients: clients.busiest(hub, &name),
+        setup: checks::own_setup(hub),
+        waits: waits::own_rows(hub),
+        name,
+    }
+}
+
+fn slow_commands(hub: &Hub, node: &str) -> Vec<SlowCommand> {
+    let mut commands = Vec::new();
+    for entry in hub.stats.slowlog.newest(ROWS_MAX) {
+        let client = if entry.name.is_empty() { &entry.peer } else { &entry.name };
+        commands.push(SlowCommand {
+            at_ms: entry.at_seconds * 1000,
+            node: node.to_owned(),
+            took_us: entry.took_us,
+            client: printable(client.as_bytes()),
+            command: entry.summary,
+        });
+    }
+    commands
+}
+
+/// The condition of this node as it sees it, and the reason why it waits.
+fn condition(hub: &Hub) -> (Condition, String) {
+    if let Some(progress) = hub.persistence.load_progress(hub.clock.wall_ms()) {
+        return (Condition::Starting, format!("its keys ({progress})"));
+    }
+    let status = hub.cluster.status();
+    let (state, reason) = status.state(hub.cluster.router.is_leased(hub.clock.boot_ns()));
+    let (condition, awaited) = match state {
+        NodeState::Standalone if !hub.cluster.is_enabled() => (Condition::Up, ""),
+        NodeState::Serving => (Condition::Up, status.awaited.map_or("", Awaited::subject)),
+        NodeState::Standalone | NodeState::Discovering => (Condition::Starting, "its cluster"),
+        NodeState::Joining => (Condition::Starting, "its admission to the cluster"),
+        NodeState::LeaseExpired => (Condition::Waiting, "a lease"),
+        NodeState::Draining => (Condition::Draining, "other nodes to take its slots"),
+        NodeState::Left | NodeState::Stopped => (Condition::Draining, "its clients to move to other nodes"),
+    };
+    if awaited.is_empty() || reason.is_empty() {
+        return (condition, awaited.to_owned());
+    }
+    (condition, format!("{awaited} ({reason})"))
+}
