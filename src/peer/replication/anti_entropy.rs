@@ -7,15 +7,15 @@
 //! A database or a large hash slot may never be without writes, and its checksum would take seconds. So it is compared
 //! in samples of its keys, one each second. There, only keys without writes during the comparison count.
 //!
-//! After a restart or a step of a clock, differences are expected. A [`Repair`] then sends them through the log, and the
-//! replica stays in sync.
+//! After a restart or a step of a clock, differences are expected. A [repair](super::repair) then sends them through
+//! the log, and the replica stays in sync.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::node::Node;
 use crate::replication::checksum::{
@@ -23,14 +23,14 @@ use crate::replication::checksum::{
 };
 use crate::replication::clock_steps;
 use crate::rpc::message::{RpcRequest, RpcResponse};
-use crate::task_yield::{wait_for_shards, yield_to_others};
+use crate::task_yield::wait_for_shards;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::cluster::counters::increment;
 use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::digest::{Resent, SAMPLED_NAME_MAX};
+use larder_store::transfer::digest::SAMPLED_NAME_MAX;
 
 /// Time between two samples.
 const SAMPLE_PERIOD_MS: u64 = 1_000;
@@ -41,12 +41,6 @@ const BETWEEN_PASSES_MS: u64 = 60_000;
 /// Time in which the replica applies the last changes.
 const SETTLE_MS: u64 = 20;
 const RESPONSE_TIMEOUT_MS: u64 = 30_000;
-/// Cost in keys, about 1 MB, after which a repair waits for the replica. So it adds little to the backlog.
-const REPAIR_BATCH_KEYS: usize = 2_048;
-/// Time between two checks whether the replica has such a batch.
-const APPLIED_CHECK_MS: u64 = 5;
-/// Longest wait of a repair for the replica.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Compares all replicated slots of this node, over and over.
 pub async fn run(node: Arc<Node>) {
@@ -266,156 +260,6 @@ impl<'a> KeySampler<'a> {
     async fn call(&self, request: &RpcRequest) -> Option<RpcResponse> {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         let reply = self.node.rpc().call_bulk(self.replica.id, request, &[], timeout).await;
-        reply.ok().map(|reply| reply.response)
-    }
-}
-
-/// The repair of copies that follow the changes. Its methods return `None` if the replica does not respond in time.
-pub struct Repair {
-    node: Arc<Node>,
-    replica: NodeProcess,
-    slots: SlotSet,
-    /// Cost of the keys that were logged since the last wait for the replica.
-    cost: usize,
-    /// Slots that may still differ in a key whose name is too long for a sample.
-    unrepaired: SlotSet,
-}
-
-impl Repair {
-    /// Prepares the repair of some slots of a replica.
-    pub fn new(node: Arc<Node>, replica: NodeProcess, slots: SlotSet) -> Self {
-        Self { node, replica, slots, cost: 0, unrepaired: SlotSet::default() }
-    }
-
-    /// Repairs copies in which any key with a TTL may end at any moment.
-    pub async fn after_clock_step(mut self) -> Option<()> {
-        self.send_expiring_keys(Resent::WholeKey).await?;
-        self.send_differences().await
-    }
-
-    /// Repairs copies that were detached. They have every write, but also keys that this node has evicted, and either clock
-    /// may have been set. Returns the slots that may still differ.
-    pub async fn after_restart(mut self) -> Option<SlotSet> {
-        self.send_differences().await?;
-        self.send_expiring_keys(Resent::Expiration).await?;
-        self.wait_for_replica().await?;
-        Some(self.unrepaired)
-    }
-
-    async fn send_expiring_keys(&mut self, resent: Resent) -> Option<()> {
-        let hub = Arc::clone(self.node.hub());
-        for slot in self.slots.iter().collect::<Vec<Slot>>() {
-            let number = hub.keyspace.shard_map().slot_in_shard(slot);
-            let mut next = Some(ScanPosition::default());
-            while let Some(from) = next {
-                let now_ms = hub.clock.wall_ms();
-                let cost = &mut self.cost;
-                next =
-                    with_db(&hub, slot, |db| db.log_expiring_step(number, from, resent, now_ms, cost)).await;
-                if self.cost >= REPAIR_BATCH_KEYS {
-                    self.wait_for_replica().await?;
-                } else if next.is_some() {
-                    yield_to_others().await;
-                }
-            }
-        }
-        Some(())
-    }
-
-    async fn send_differences(&mut self) -> Option<()> {
-        self.wait_for_replica().await?;
-        let mut left = self.slots.clone();
-        while !left.is_empty() {
-            let slots = next_slots(self.node.hub(), &left);
-            for slot in self.differing_slots(&slots).await? {
-                self.compare_slot(slot).await?;
-            }
-            left = left.without(&slots);
-        }
-        Some(())
-    }
-
-    /// The slots whose checksums differ, or would take too long. Writes in progress cause differences, too, which only
-    /// cost a needless comparison.
-    async fn differing_slots(&self, slots: &SlotSet) -> Option<Vec<Slot>> {
-        let sampled = sampled_slots(self.node.hub(), slots);
-        let small = slots.without(&sampled);
-        let seed = digest_seed(self.node.id(), self.node.incarnation());
-        let theirs =
-            self.call_for_checksums(&RpcRequest::Checksums { slots: small.to_ranges(), seed }).await?;
-        let own = checksums(self.node.hub(), &small, seed).await;
-        let differing =
-            small.iter().zip(own.into_iter().zip(theirs)).filter(|(_, (own, theirs))| own != theirs);
-        Some(differing.map(|(slot, _)| slot).chain(sampled.iter()).collect())
-    }
-
-    /// Compares the keys that either node has in a slot, as long as the stream has that slot.
-    async fn compare_slot(&mut self, slot: Slot) -> Option<()> {
-        let mut own_next = Some(ScanPosition::default());
-        let mut replica_next = own_next.map(ScanPosition::to_bits);
-        while self.node.streams().slots(self.replica).contains(slot) {
-            let mut sample = Vec::new();
-            if let Some(from) = replica_next {
-                let response = self.call(&RpcRequest::SampleKeys { slot: slot.number(), from }).await?;
-                let RpcResponse::KeySample { names, next } = response else { return None };
-                sample = names;
-                replica_next = next;
-            }
-            if let Some(from) = own_next {
-                own_next = sample_keys(self.node.hub(), slot, from, &mut sample).await;
-            }
-            self.send_differing_keys(slot, sample).await?;
-            if own_next.is_none() && replica_next.is_none() {
-                break;
-            }
-        }
-        Some(())
-    }
-
-    async fn send_differing_keys(&mut self, slot: Slot, mut names: Vec<Vec<u8>>) -> Option<()> {
-        if names.iter().any(|name| name.len() > SAMPLED_NAME_MAX) {
-            self.unrepaired.insert(slot);
-            names.retain(|name| name.len() <= SAMPLED_NAME_MAX);
-        }
-        names.sort_unstable();
-        names.dedup();
-        let hub = Arc::clone(self.node.hub());
-        let seed = digest_seed(self.node.id(), self.node.incarnation());
-        let request = RpcRequest::KeyChecksums { slot: slot.number(), names: names.clone(), seed };
-        let theirs = self.call_for_checksums(&request).await?;
-        let own = key_checksums(&hub, slot, &names, seed).await;
-        for (name, (own, theirs)) in names.iter().zip(own.into_iter().zip(theirs)) {
-            if own != theirs {
-                self.cost += with_db(&hub, slot, |db| db.log_again(name)).await;
-            }
-        }
-        if self.cost >= REPAIR_BATCH_KEYS {
-            self.wait_for_replica().await?;
-        }
-        Some(())
-    }
-
-    /// Waits until the replica has applied the changes until now.
-    async fn wait_for_replica(&mut self) -> Option<()> {
-        self.cost = 0;
-        let streams = self.node.streams();
-        let positions = streams.log_positions(&self.slots.intersection(&streams.slots(self.replica)));
-        self.node.hub().replication.flush_requests().notify_one();
-        let waiting = async {
-            while !streams.has_applied(self.replica, &positions) {
-                sleep(Duration::from_millis(APPLIED_CHECK_MS)).await;
-            }
-        };
-        timeout(REPAIR_TIMEOUT, waiting).await.ok()
-    }
-
-    async fn call_for_checksums(&self, request: &RpcRequest) -> Option<Vec<u64>> {
-        let RpcResponse::Checksums(sums) = self.call(request).await? else { return None };
-        Some(sums)
-    }
-
-    async fn call(&self, request: &RpcRequest) -> Option<RpcResponse> {
-        let reply = self.node.rpc().call_bulk(self.replica.id, request, &[], REPAIR_TIMEOUT).await;
         reply.ok().map(|reply| reply.response)
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::node::Node;
-use crate::replication::anti_entropy::Repair;
+use crate::replication::repair::Repair;
 use crate::tick;
 use crate::transport::threads::run_on;
 use larder_cluster::id::{NodeId, NodeProcess};

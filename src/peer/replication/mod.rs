@@ -7,7 +7,8 @@
 //! - `copy_source`: the first copy of some slots, after which they join a stream of changes
 //! - `sender`: seals the logs of changed shards, and sends their blocks to each replica
 //! - `handover`: makes replicas the owners of slots, in a migration or before a stop
-//! - `anti_entropy`: finds replicas whose copies have diverged, and repairs copies through the log
+//! - `anti_entropy`: finds replicas whose copies have diverged
+//! - `repair`: repairs copies through the log, after a restart or a step of a clock
 //! - `clock_steps`: repairs the TTLs of copies after a step of a wall clock
 //! - `error`: reasons why a copy or a hand-over fails
 //! - `streams`, `stream`: the slots and blocks that each replica has
@@ -45,6 +46,7 @@ pub mod handover;
 pub mod in_sync;
 mod lag;
 pub mod receiver;
+pub mod repair;
 pub mod sender;
 pub mod stream;
 pub mod streams;

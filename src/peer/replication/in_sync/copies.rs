@@ -1,0 +1,86 @@
+//! First copies to the replicas that the plan adds, and the slots for which no replica has room.
+
+use std::sync::Arc;
+
+use super::InSyncSets;
+use crate::node::Node;
+use crate::replication::copy_source::FirstCopy;
+use crate::replication::error::TransferError;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_set::SlotSet;
+use larder_config::choices::EvictionPolicy;
+
+/// Concurrent first copies from this node.
+const COPIES_MAX: usize = 2;
+/// Time for which the plan avoids a node that has refused even a one-slot batch for lack of memory.
+const OUT_OF_MEMORY_MS: u64 = 10_000;
+
+impl InSyncSets {
+    /// Copies slots to replicas that should have them.
+    pub(super) fn start_copies(&mut self) {
+        if !self.table.is_placed() {
+            return;
+        }
+        let hub = self.node.hub();
+        let streams = self.node.streams();
+        let copying = self.replicas.values().map(|replica| replica.batches.current());
+        let mut free = copying.fold(hub.cluster.router.served(), |free, copying| free.without(copying));
+        for (&process, replica) in &mut self.replicas {
+            if self.copies.len() >= COPIES_MAX || replica.is_stalled {
+                continue;
+            }
+            // A copy replaces the keys of a replica, which may be about to become an in-sync member with them.
+            let missing = replica.joins.without(&streams.slots(process)).without(&replica.proposed);
+            let missing = missing.intersection(&free);
+            // A full node may refuse other copies, and each refusal delays the next one.
+            let due = missing.intersection(&self.table.slots_due_to(process.id));
+            let missing = if due.is_empty() { missing } else { due };
+            let Some(slots) = replica.batches.begin(&hub.keyspace, &missing, hub.clock.mono_ns()) else {
+                continue;
+            };
+            free = free.without(&slots);
+            let node = Arc::clone(&self.node);
+            let copying = async move { (process, copy_slots(&node, process, slots).await) };
+            self.copies.spawn_on(copying, self.node.threads().sending(process.id));
+        }
+    }
+
+    pub(super) fn end_copy(&mut self, process: NodeProcess, result: Result<(), TransferError>) {
+        let Some(replica) = self.replicas.get_mut(&process) else {
+            return;
+        };
+        let now_ns = self.node.clock().mono_ns();
+        if matches!(result, Err(TransferError::NoRoom)) && replica.batches.current().len() == 1 {
+            self.out_of_memory.insert(process.id, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
+            self.planned = None;
+        }
+        replica.batches.end(process.id, result, now_ns);
+    }
+
+    /// Tells the commands which slots get no new replica for lack of memory.
+    pub(super) fn publish_uncopied(&self) {
+        let hub = self.node.hub();
+        // A node that evicts refuses copies only for some minutes, in which its cluster must stay writable.
+        let is_refusal_final = hub.config.load().maxmemory_policy == EvictionPolicy::NoEviction;
+        let mut held = SlotSet::default();
+        let mut awaiting = SlotSet::default();
+        let mut arriving = SlotSet::default();
+        for (process, replica) in &self.replicas {
+            awaiting = awaiting.union(&replica.joins);
+            if hub.replication.is_full(process.id) {
+                // It may drop these copies, and no write must get through before the next plan.
+                awaiting = awaiting.union(&replica.in_sync);
+                continue;
+            }
+            held = held.union(&replica.in_sync);
+            if !(is_refusal_final && self.out_of_memory.contains_key(&process.id)) {
+                arriving = arriving.union(&replica.joins);
+            }
+        }
+        hub.replication.set_uncopied(&awaiting.without(&arriving), &awaiting.without(&held));
+    }
+}
+
+async fn copy_slots(node: &Node, to: NodeProcess, slots: SlotSet) -> Result<(), TransferError> {
+    FirstCopy::begin(node, to, slots).await?.send().await
+}

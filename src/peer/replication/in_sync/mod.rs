@@ -1,0 +1,365 @@
+//! In-sync members of this node's slots: copies slots to new replicas, proposes replicas as in sync, and
+//! removes replicas that have fallen behind.
+//!
+//! Replies wait for a replica from before it is proposed as in sync (R7) until the slot table shows that it is
+//! not (R6). The result of a proposal may be unknown. Then the replica counts until a later proposal is
+//! decided, because that one voids all earlier ones.
+//!
+//! - `copies`: starts the first copies to new replicas
+//! - `proposals`: proposes the replicas that join and leave the in-sync members
+//! - `detached`: keeps the copies of stopped nodes in sync, and compares them after a restart
+
+mod copies;
+mod detached;
+mod proposals;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use self::proposals::update_ready;
+use crate::node::Node;
+use crate::replication::copy_batches::CopyBatches;
+use crate::replication::error::TransferError;
+use crate::replication::sender;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::SlotTable;
+
+/// Time between two checks while there is work, and between two proposals of this node.
+const PERIOD_MS: u64 = 100;
+/// Time without a new slot table before the replicas are planned, unless `PERIOD_MS` has passed. A plan takes
+/// milliseconds. New tables come in bursts during hand-overs, whose paused clients would wait for each plan.
+const SETTLE_MS: u64 = 20;
+
+/// Keeps the in-sync members of this node's slots as the slot table wants them.
+pub async fn run(node: Arc<Node>) {
+    let mut tables = node.ownership().subscribe();
+    let mut copies = node.ownership().subscribe_to_changes();
+    let mut activity = node.streams().subscribe_to_activity();
+    let mut sets = InSyncSets::new(Arc::clone(&node));
+    loop {
+        sets.follow_tables(&mut tables).await;
+        copies.mark_unchanged();
+        let is_active = *activity.borrow_and_update();
+        sets.step();
+        let has_work = sets.table.replicas > 0 || !sets.replicas.is_empty();
+        let is_at_rest = !is_active && sets.is_settled();
+        let next_check = async {
+            if is_at_rest {
+                tokio::select! {
+                    biased;
+                    _ = copies.changed() => {}
+                    _ = activity.changed() => {}
+                }
+            }
+            sleep(Duration::from_millis(PERIOD_MS)).await;
+        };
+        tokio::select! {
+            biased;
+            changed = tables.changed() => if changed.is_err() { return },
+            Some(Ok((process, result))) = sets.copies.join_next() => sets.end_copy(process, result),
+            Some(Ok((process, result))) = sets.comparisons.join_next() => sets.end_comparison(process, result),
+            Some(_) = sets.proposal.join_next() => {}
+            () = node.hub().replication.wait_for_missed() => {}
+            () = next_check, if has_work => {}
+        }
+    }
+}
+
+/// The replicas of this node's slots.
+struct InSyncSets {
+    node: Arc<Node>,
+    table: Arc<SlotTable>,
+    /// Slots of this process in that table.
+    owned: SlotSet,
+    /// Slots of which this node should be a replica; `None` until the plan for that table is known.
+    planned: Option<SlotSet>,
+    replicas: BTreeMap<NodeProcess, Replica>,
+    copies: JoinSet<(NodeProcess, Result<(), TransferError>)>,
+    /// At most one for each replica, with the slots that may still differ; `None` if the comparison has failed.
+    comparisons: JoinSet<(NodeProcess, Option<SlotSet>)>,
+    /// Nodes that the plan avoids, each until a time on the monotonic clock.
+    out_of_memory: BTreeMap<NodeId, u64>,
+    /// At most one.
+    proposal: JoinSet<()>,
+    /// Table version on which the last proposal was based.
+    proposed_on: u64,
+    /// Time of the last proposal, on the monotonic clock.
+    proposed_ns: u64,
+}
+
+/// A node that replicates own slots, or should.
+#[derive(Default)]
+struct Replica {
+    /// Slots of which it is an in-sync member, except the detached ones.
+    in_sync: SlotSet,
+    /// Slots of which it is an in-sync member without getting their changes.
+    detached: SlotSet,
+    /// Slots in which a write has missed its detached copy.
+    missed: SlotSet,
+    /// Detached slots that its stream has again.
+    resumed: SlotSet,
+    /// The resumed slots of the comparison in progress.
+    comparing: Option<SlotSet>,
+    failed_comparisons: u32,
+    /// Detached slots whose copy it has lost, or which cannot be compared.
+    unusable: SlotSet,
+    /// See [`SlotTable::uncompared_slots`].
+    uncompared: SlotSet,
+    /// Slots whose in-sync members it should join, and leave.
+    joins: SlotSet,
+    leaves: SlotSet,
+    /// Slots with a proposal to add it whose result is unknown.
+    proposed: SlotSet,
+    /// Slots for which replies wait for it.
+    counted: SlotSet,
+    /// Counted slots of which it has every acknowledged write.
+    ready: SlotSet,
+    /// Counted slots that are ready when it has applied the blocks in `ready_at`, one for each shard.
+    waiting: SlotSet,
+    ready_at: Vec<u64>,
+    is_stalled: bool,
+    /// Last time at which it was not stalled, on the boot clock.
+    responsive_ns: u64,
+    batches: CopyBatches,
+}
+
+impl Replica {
+    /// Slots that its stream should have.
+    fn used(&self) -> SlotSet {
+        self.in_sync.union(&self.joins).union(&self.proposed).union(&self.resumed)
+    }
+}
+
+impl InSyncSets {
+    fn new(node: Arc<Node>) -> Self {
+        Self {
+            node,
+            table: Arc::default(),
+            owned: SlotSet::default(),
+            planned: None,
+            replicas: BTreeMap::new(),
+            copies: JoinSet::new(),
+            comparisons: JoinSet::new(),
+            out_of_memory: BTreeMap::new(),
+            proposal: JoinSet::new(),
+            proposed_on: 0,
+            proposed_ns: 0,
+        }
+    }
+
+    /// Whether the in-sync members are those of the plan, so that only a change can call for another step.
+    fn is_settled(&self) -> bool {
+        let is_settled = |(process, replica): (&NodeProcess, &Replica)| {
+            let pending =
+                replica.joins.union(&replica.leaves).union(&replica.proposed).union(&replica.uncompared);
+            let is_at_rest = match self.table.current_member(process.id, process.incarnation) {
+                Some(_) => !replica.in_sync.is_empty() && replica.detached.is_empty() && !replica.is_stalled,
+                None => !replica.detached.intersects(&replica.ending_slots()),
+            };
+            pending.is_empty() && is_at_rest
+        };
+        !self.node.hub().replication.lacks_room()
+            && self.out_of_memory.is_empty()
+            && self.replicas.iter().all(is_settled)
+    }
+
+    /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a write misses a copy.
+    async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
+        let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
+        loop {
+            let table = tables.borrow_and_update().clone();
+            if !self.follow_table(table) || self.node.clock().mono_ns() >= deadline_ns {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = self.node.hub().replication.wait_for_missed() => return,
+                // The next round sees whether the table has changed.
+                _ = timeout(Duration::from_millis(SETTLE_MS), tables.changed()) => {}
+            }
+        }
+    }
+
+    /// Takes the in-sync members from a slot table, and drops the slots with a new epoch. Returns false if the table
+    /// is not new.
+    fn follow_table(&mut self, table: Arc<SlotTable>) -> bool {
+        if table.full_version() == self.table.full_version() {
+            return false;
+        }
+        let before = std::mem::replace(&mut self.table, Arc::clone(&table));
+        let id = self.node.id();
+        let owned = table
+            .current_member(id, self.node.incarnation())
+            .map(|_| table.owned_slots(id))
+            .unwrap_or_default();
+        let is_recovery = table.generation != before.generation;
+        let unchanged = table
+            .slots_where(|range| range.epoch <= before.version && !is_recovery)
+            .intersection(&owned)
+            .intersection(&self.owned);
+        let changed = self.owned.union(&owned).without(&unchanged);
+        for slot in changed.iter() {
+            self.node.hub().replication.record_new_owner(slot);
+        }
+        for member in table.owned_ranges(id).flat_map(|range| table.in_sync_members(range)) {
+            self.replicas.entry(member.process()).or_default();
+        }
+        let undecided =
+            table.slots_where(|range| range.decided_at <= self.proposed_on).intersection(&unchanged);
+        for (process, replica) in &mut self.replicas {
+            let member = table.current_member(process.id, process.incarnation);
+            let own = member.map(|_| owned.clone()).unwrap_or_default();
+            let is_listed = table.member(process.id).is_some_and(|member| member.process() == *process);
+            let listed = if is_listed {
+                table.in_sync_slots(process.id).intersection(&owned)
+            } else {
+                SlotSet::default()
+            };
+            if !replica.detached.is_subset(&listed) {
+                // The next stream tells the member that it can drop these copies.
+                self.node.streams().close(*process);
+            }
+            replica.detached = replica.detached.intersection(&unchanged).intersection(&listed);
+            replica.suspend(
+                self.node.streams(),
+                *process,
+                &SlotSet::all().without(&replica.detached.intersection(&own)),
+            );
+            replica.uncompared =
+                member.map(|member| table.uncompared_slots(member)).unwrap_or_default().intersection(&own);
+            replica.in_sync = listed.without(&replica.detached);
+            replica.proposed = replica.proposed.intersection(&undecided).intersection(&own);
+            replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
+            self.node.streams().remove_slots(*process, &changed);
+        }
+        self.owned = owned;
+        self.planned = None;
+        self.update_streams();
+        if is_recovery && before.cluster.is_bootstrapped() {
+            // The recovered table may list a copy that this node has removed, and that has missed writes since.
+            self.node.hub().replication.note_writes(|_| true);
+        }
+        true
+    }
+
+    fn plan(&mut self) -> SlotSet {
+        let mut plan = self.table.replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
+        if self.node.hub().config.load().cluster_announce_replicas && self.out_of_memory.is_empty() {
+            plan.group_by_primary();
+        }
+        for replica in self.replicas.values_mut() {
+            (replica.joins, replica.leaves) = Default::default();
+        }
+        for change in plan.changes(self.node.id()) {
+            let replica = self.replicas.entry(change.process()).or_default();
+            let slots = if change.joins { &mut replica.joins } else { &mut replica.leaves };
+            *slots = SlotSet::from_ranges(&change.slots).intersection(&self.owned);
+        }
+        plan.slots_of(self.node.id())
+    }
+
+    fn step(&mut self) {
+        let now_ns = self.node.clock().mono_ns();
+        let avoided = self.out_of_memory.len();
+        self.out_of_memory.retain(|_, until_ns| now_ns < *until_ns);
+        self.planned.take_if(|_| self.out_of_memory.len() < avoided);
+        let planned = self.planned.take().unwrap_or_else(|| self.plan());
+        self.node.ownership().set_planned_copies(&self.table, self.planned.insert(planned));
+        self.update_streams();
+        for (process, replica) in &mut self.replicas {
+            self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));
+            update_ready(&self.node, *process, replica);
+        }
+        self.compare_copies();
+        self.publish_uncopied();
+        self.start_copies();
+        self.propose();
+    }
+
+    /// Opens and ends streams, and serves the slots that arrived with their replicas.
+    fn update_streams(&mut self) {
+        let node = Arc::clone(&self.node);
+        let unlogged = node.ownership().unlogged();
+        self.detach_copies(&unlogged);
+        // An unused stream stays until it has told its node to drop the last copies.
+        let is_needed = |process: &NodeProcess, replica: &Replica| {
+            let is_member = self.table.current_member(process.id, process.incarnation).is_some();
+            is_member
+                && (!replica.used().union(&replica.detached).is_empty()
+                    || !replica.is_stalled && !node.streams().is_idle(*process))
+        };
+        let processes: Vec<NodeProcess> = self
+            .replicas
+            .iter()
+            .filter(|(process, replica)| is_needed(process, replica))
+            .map(|(process, _)| *process)
+            .collect();
+        for process in node.streams().set_replicas(&processes) {
+            tokio::spawn(sender::send_changes(Arc::clone(&node), process));
+        }
+        if !unlogged.all.is_empty() {
+            let continued = |(process, replica): (&NodeProcess, &Replica)| {
+                (*process, replica.in_sync.intersection(&unlogged.continued))
+            };
+            let replicas: Vec<(NodeProcess, SlotSet)> = self.replicas.iter().map(continued).collect();
+            node.streams().adopt(&unlogged.all.intersection(&self.owned), &replicas);
+        }
+        self.update_counted();
+        self.replicas.retain(|process, replica| {
+            processes.contains(process) || !replica.detached.is_empty() || replica.comparing.is_some()
+        });
+        if !unlogged.all.is_empty() {
+            node.ownership().serve_logged(&unlogged.all);
+        }
+    }
+
+    /// Makes replies wait for each replica in its in-sync slots, and in those that it should join and has a copy of.
+    fn update_counted(&mut self) {
+        let streams = self.node.streams();
+        let replication = &self.node.hub().replication;
+        let mut changed = SlotSet::default();
+        let mut awaited = SlotSet::default();
+        for (process, replica) in &mut self.replicas {
+            replica.is_stalled = streams.is_stalled(*process, self.node.local().lease_ns() / 2);
+            if !replica.is_stalled {
+                replica.responsive_ns = self.node.clock().boot_ns();
+            }
+            let attached = streams.slots(*process);
+            let mut counted = replica.in_sync.union(&replica.proposed);
+            if !counted.is_subset(&attached) {
+                replica.batches.note_loss(self.node.clock().mono_ns());
+            }
+            if !replica.is_stalled {
+                counted = counted.union(&replica.joins.intersection(&attached));
+            }
+            streams.set_counted(*process, &counted);
+            changed =
+                changed.union(&counted.without(&replica.counted)).union(&replica.counted.without(&counted));
+            awaited = awaited.union(&counted);
+            let valid = counted.intersection(&attached);
+            replica.ready = replica.ready.intersection(&valid);
+            replica.waiting = replica.waiting.intersection(&valid);
+            replica.counted = counted;
+        }
+        replication
+            .set_active(!awaited.is_empty() || self.table.replicas > 0 && self.table.present().count() > 1);
+        let mut nodes: Vec<NodeId> = Vec::new();
+        for slot in changed.iter() {
+            nodes.clear();
+            nodes.extend(
+                self.replicas
+                    .iter()
+                    .filter(|(_, replica)| replica.counted.contains(slot))
+                    .map(|(process, _)| process.id),
+            );
+            replication.set_replicas(slot, &nodes);
+        }
+        streams.set_awaited(awaited);
+    }
+}

@@ -1,0 +1,113 @@
+//! Proposals for the slot table: the replicas that join and leave the in-sync members of this node's slots.
+
+use std::sync::Arc;
+
+use super::{InSyncSets, PERIOD_MS, Replica};
+use crate::node::Node;
+use crate::table_client::SubmitError;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::TableChange;
+use larder_cluster::slot_table::in_sync::ReplicaChange;
+
+/// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a second.
+const PERIOD_PER_MEMBER_MS: u64 = 50;
+
+impl InSyncSets {
+    /// Proposes the replicas that should leave the in-sync members of some slots, and those that can join.
+    pub(super) fn propose(&mut self) {
+        let now_ns = self.node.clock().mono_ns();
+        let missed = self.node.hub().replication.missed();
+        // The replicas of these slots have the only copies.
+        let withheld = self.node.ownership().withheld();
+        let mut changes = self.ending_copies(&missed, &withheld);
+        let mut is_urgent = !changes.is_empty();
+        let lease_ns = self.node.local().lease_ns();
+        let renewed_ns = self.node.hub().cluster.router.lease_until_ns().saturating_sub(lease_ns);
+        // The table would take any decision on these slots for the end of their comparison.
+        let to_compare = self.slots_to_compare();
+        for (process, replica) in &self.replicas {
+            // If the leader has not answered during the stall either, this node may be the one
+            // that receives nothing. It is about to fail then, and its replicas must stay to take over.
+            if replica.is_stalled && renewed_ns + lease_ns / 4 < replica.responsive_ns {
+                continue;
+            }
+            let healthy =
+                if replica.is_stalled { SlotSet::default() } else { self.node.streams().slots(*process) };
+            let listed = replica.in_sync.union(&replica.proposed).without(&withheld);
+            // Replies wait for a lost replica until it has left.
+            is_urgent |= !listed.is_subset(&healthy);
+            let leaves = replica.leaves.without(&to_compare);
+            let staying = replica.in_sync.union(&replica.joins).without(&leaves).intersection(&healthy);
+            let mut joining = replica.joins.intersection(&replica.ready);
+            // One proposal for all batches keeps the ranges whole.
+            if replica.resumed.is_empty() {
+                joining = joining.union(&replica.uncompared.without(&to_compare));
+            }
+            let joining = joining.intersection(&staying);
+            for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
+                let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
+                changes.push(ReplicaChange { replica, replica_incarnation, joins, slots: slots.to_ranges() });
+            }
+        }
+        changes.retain(|change| !change.slots.is_empty());
+        let period_ms =
+            if is_urgent { PERIOD_MS } else { PERIOD_PER_MEMBER_MS * self.table.members.len() as u64 };
+        if changes.is_empty()
+            || !self.proposal.is_empty()
+            || missed.is_empty() && now_ns < self.proposed_ns + period_ms * 1_000_000
+        {
+            return;
+        }
+        self.log_lost_replicas();
+        for change in changes.iter().filter(|change| change.joins) {
+            let replica = self.replicas.entry(change.process()).or_default();
+            replica.proposed =
+                replica.proposed.union(&SlotSet::from_ranges(&change.slots).intersection(&replica.joins));
+        }
+        self.proposed_on = self.table.version;
+        self.proposed_ns = now_ns;
+        let node = Arc::clone(&self.node);
+        let known = self.table.version;
+        let change =
+            TableChange::SetInSync { id: node.id(), incarnation: node.incarnation(), changes, known };
+        self.proposal.spawn(async move {
+            match node.tables().submit(change).await {
+                Ok(version) => node.tables().wait_for_version(version).await,
+                // An earlier attempt may have been accepted, although its response was lost.
+                Err(SubmitError::Rejected(_)) => node.tables().refresh().await,
+                Err(SubmitError::NoLeader) => {}
+            }
+        });
+    }
+
+    fn log_lost_replicas(&self) {
+        for (process, replica) in &self.replicas {
+            let (lost, reason) = match replica.is_stalled {
+                true => (replica.in_sync.len(), "it does not keep up or does not respond"),
+                false => (
+                    replica.in_sync.without(&self.node.streams().slots(*process)).len(),
+                    "it needs a new copy",
+                ),
+            };
+            if lost > 0 {
+                tracing::debug!(
+                    "node {} is no longer in sync with {lost} slots: {reason}",
+                    process.id.short()
+                );
+            }
+        }
+    }
+}
+
+/// Finds the counted slots of which a replica has every acknowledged write. These are the writes from before it was
+/// counted, because replies to all later ones wait for it.
+pub(super) fn update_ready(node: &Node, process: NodeProcess, replica: &mut Replica) {
+    if replica.waiting.is_empty() {
+        replica.waiting = replica.counted.intersection(&replica.joins).without(&replica.ready);
+        replica.ready_at = node.streams().log_positions(&replica.waiting);
+    }
+    if node.streams().has_applied(process, &replica.ready_at) {
+        replica.ready = replica.ready.union(&std::mem::take(&mut replica.waiting));
+    }
+}

@@ -1,0 +1,314 @@
+//! Stream of changes to one replica: its slots, the blocks that the replica has, and the messages on their way.
+//!
+//! The replica gets the blocks of each shard in order, but only the changes of its own slots. A block without
+//! such changes is not sent, and counts as applied with the blocks before it. A message that is lost or refused
+//! ends the stream. The next one continues after the blocks that the replica has applied.
+//!
+//! - `messages`: fills the messages with blocks, and counts the blocks that the replica acknowledges
+
+mod messages;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use larder_base::slot::Slot;
+use larder_cluster::slot_set::SlotSet;
+use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::ShardSet;
+use larder_store::transfer::block::BlockReader;
+
+/// Approximate length of a message. Longer blocks are split.
+pub const MESSAGE_BYTES: usize = 256 * 1024;
+/// Time without messages after which an empty one is sent, so that each side notices if the other is gone.
+pub const KEEPALIVE_MS: u64 = 2_000;
+
+/// A stream, and the state that continues from one stream to the next.
+#[derive(Debug)]
+pub struct Stream {
+    /// Process of the replica.
+    pub incarnation: u64,
+    /// Number of the present stream; 0 before the first.
+    pub number: u64,
+    pub is_open: bool,
+    /// Number of the stream that is being opened; 0 if its request is outdated.
+    pub opening: u64,
+    /// Slots with a complete copy at the replica.
+    pub slots: SlotSet,
+    /// Slots for which replies wait for the replica. It keeps its copies of them, also without further changes.
+    pub counted: SlotSet,
+    /// Shards in which the replica lacks slots for which replies wait, as bits. No block counts as applied
+    /// there.
+    lacking: ShardSet,
+    shards: Vec<ShardPosition>,
+    in_flight: VecDeque<SentMessage>,
+    in_flight_bytes: usize,
+    /// Bytes that the replica accepts before it has applied them.
+    credit: usize,
+    /// Number of the next message within the stream.
+    pub next_sequence: u64,
+    /// Number of lost keys that the replica has reported in this stream.
+    pub known_missing: u64,
+    /// A block that continues in the next message, and its shard.
+    split_block: Option<(usize, BlockReader)>,
+    /// The shard with which the next message begins.
+    first_shard: usize,
+    /// Last time at which the replica had everything or made progress, on the monotonic clock.
+    pub progress_ns: u64,
+    /// Whether a pause of this node was left out since then.
+    is_excused: bool,
+    /// Blocks that the replica has not applied, one for each shard, and a time at which they were sealed already.
+    checkpoint: (Vec<u64>, u64),
+    /// Whether the replica had everything when the last message was built or acknowledged.
+    is_caught_up: bool,
+    /// Time of the last message, on the monotonic clock.
+    sent_ns: u64,
+    /// Blocks that the replica has applied since the last call of [`Stream::take_applied`].
+    applied: Vec<(u8, u64)>,
+}
+
+/// Progress in the log of one shard.
+#[derive(Clone, Copy, Debug, Default)]
+struct ShardPosition {
+    /// The next block to send; 0 if the stream has no slot of the shard.
+    next: u64,
+    /// The last block that the replica has applied.
+    applied: u64,
+    /// Block with keys that the replica has lost. Earlier blocks do not count as applied.
+    repaired_by: u64,
+    /// First block behind a copy that is being completed. It waits until the slots have joined.
+    held: Option<u64>,
+    /// The replica has the beginning of a unit.
+    is_unit_open: bool,
+}
+
+#[derive(Debug)]
+struct SentMessage {
+    /// On the monotonic clock.
+    sent_ns: u64,
+    bytes: usize,
+    /// Blocks that the replica has applied after this message: shards and numbers.
+    blocks: Vec<(u8, u64)>,
+}
+
+impl Stream {
+    /// A stream without slots, which is not open.
+    pub fn new(incarnation: u64, shards: usize, now_ns: u64) -> Self {
+        Self {
+            incarnation,
+            number: 0,
+            is_open: false,
+            opening: 0,
+            slots: SlotSet::default(),
+            counted: SlotSet::default(),
+            lacking: ShardSet::EMPTY,
+            shards: vec![ShardPosition::default(); shards],
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            credit: 0,
+            next_sequence: 0,
+            known_missing: 0,
+            split_block: None,
+            first_shard: 0,
+            progress_ns: now_ns,
+            is_excused: false,
+            checkpoint: (Vec::new(), now_ns),
+            is_caught_up: true,
+            sent_ns: now_ns,
+            applied: Vec::new(),
+        }
+    }
+
+    /// Ends the present stream. Messages on their way do not count any more.
+    pub fn close(&mut self) {
+        self.is_open = false;
+        self.opening = 0;
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
+        self.split_block = None;
+    }
+
+    /// Opens a stream with this number. The replica has copies of these slots, and has applied these blocks.
+    pub fn open(&mut self, number: u64, slots: &SlotSet, blocks: &[(u8, u64)], credit: usize) {
+        self.close();
+        if !self.slots.is_subset(slots) {
+            self.lacking = ShardSet::ALL;
+        }
+        self.slots = self.slots.intersection(slots);
+        for &(shard, applied) in blocks {
+            if let Some(position) = self.shards.get_mut(usize::from(shard)).filter(|known| known.next != 0) {
+                position.applied = position.applied.max(applied.min(position.next - 1));
+            }
+        }
+        for position in self.shards.iter_mut().filter(|known| known.next != 0) {
+            position.next = position.applied + 1;
+            position.is_unit_open = false;
+        }
+        for shard in 0..self.shards.len() {
+            self.report_applied(shard);
+        }
+        self.number = number;
+        self.is_open = true;
+        self.credit = credit;
+        self.next_sequence = 0;
+    }
+
+    /// Removes slots from the stream.
+    pub fn remove_slots(&mut self, keyspace: &Keyspace, removed: &SlotSet) {
+        self.slots = self.slots.without(removed);
+        self.lacking |= keyspace.shard_map().shards_of(self.counted.intersection(removed).iter());
+        self.forget_unused_shards(keyspace);
+    }
+
+    /// Drops the positions in shards without a slot of this stream, whose logs may end.
+    pub fn forget_unused_shards(&mut self, keyspace: &Keyspace) {
+        let used = keyspace.shard_map().shards_of(self.slots.iter());
+        for (shard, position) in self.shards.iter_mut().enumerate() {
+            if !used.contains(shard) {
+                let ShardPosition { held, repaired_by, .. } = *position;
+                *position = ShardPosition { held, repaired_by, ..ShardPosition::default() };
+            }
+        }
+    }
+
+    /// Holds the blocks of a shard from `first` on, until [`Stream::join`] or [`Stream::release`].
+    pub fn hold(&mut self, shard: usize, first: u64) {
+        self.shards[shard].held = Some(first);
+    }
+
+    /// Sends held blocks, without those of the slots that were to join.
+    pub fn release(&mut self) {
+        for position in &mut self.shards {
+            position.held = None;
+        }
+    }
+
+    /// Adds slots of which the replica has a copy up to the held blocks. Returns false while earlier blocks are
+    /// missing there.
+    pub fn join(&mut self, slots: &SlotSet) -> bool {
+        let is_missing = |position: &ShardPosition| {
+            position.held.is_some_and(|first| position.next != 0 && position.applied + 1 < first)
+        };
+        if self.shards.iter().any(is_missing) {
+            return false;
+        }
+        for shard in 0..self.shards.len() {
+            let position = &mut self.shards[shard];
+            if let Some(first) = position.held.take() {
+                if position.next == 0 {
+                    position.next = first;
+                    position.applied = first - 1;
+                }
+                self.report_applied(shard);
+            }
+        }
+        self.slots = self.slots.union(slots);
+        true
+    }
+
+    /// Adds slots that this node has taken over with the same keys as the replica. Their changes begin with the blocks
+    /// in `first`: shards and numbers. The next stream tells the replica.
+    pub fn adopt(&mut self, slots: &SlotSet, first: impl Iterator<Item = (usize, u64)>) {
+        for (shard, first) in first {
+            let position = &mut self.shards[shard];
+            if position.next == 0 {
+                position.next = position.held.unwrap_or(first).min(first);
+                position.applied = position.next - 1;
+            }
+        }
+        self.slots = self.slots.union(slots);
+        self.close();
+    }
+
+    /// Time since some block was sealed that the replica has not applied. It is as exact as the calls are frequent.
+    pub fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
+        if self.has_applied(&self.checkpoint.0) {
+            self.checkpoint = (sealed.iter().map(|end| end.saturating_sub(1)).collect(), now_ns);
+        }
+        now_ns.saturating_sub(self.checkpoint.1)
+    }
+
+    /// Whether blocks of a shard wait for a first copy.
+    pub fn is_held(&self, shard: usize) -> bool {
+        self.shards[shard].held.is_some()
+    }
+
+    /// Records that a block repairs a key that the replica has lost.
+    pub fn note_repair(&mut self, shard: usize, block: u64) {
+        let position = &mut self.shards[shard];
+        position.repaired_by = position.repaired_by.max(block);
+    }
+
+    /// The first block that the replica may still need from the log of a shard.
+    pub fn first_needed(&self, shard: usize) -> Option<u64> {
+        let position = self.shards[shard];
+        let next = (position.next != 0).then_some(position.applied + 1);
+        next.into_iter().chain(position.held).min()
+    }
+
+    /// Whether the replica has applied these blocks, one for each shard.
+    pub fn has_applied(&self, blocks: &[u64]) -> bool {
+        let is_applied = |(position, block): (&ShardPosition, &u64)| {
+            position.next == 0 || position.applied >= (*block).max(position.repaired_by)
+        };
+        self.shards.iter().zip(blocks).all(is_applied)
+    }
+
+    /// Whether there are changes that the replica has not applied. `sealed` has the next block of each shard.
+    pub fn is_behind(&self, sealed: &[u64]) -> bool {
+        let is_unsent = |(position, end): (&ShardPosition, &u64)| {
+            position.next != 0 && position.next < position.held.unwrap_or(*end).min(*end)
+        };
+        !self.in_flight.is_empty() || self.shards.iter().zip(sealed).any(is_unsent)
+    }
+
+    /// Whether the stream is open, and has all slots for which replies wait.
+    pub fn is_whole(&self) -> bool {
+        self.is_open && self.lacking.is_empty()
+    }
+
+    /// Whether messages other than heartbeats await their response.
+    pub fn has_changes_in_flight(&self) -> bool {
+        self.in_flight_bytes > 0
+    }
+
+    /// Leaves out a pause of this node that has just ended, because it could not read the replica's responses.
+    /// Without progress in between, a second pause counts: the replica may be dead, and this node slow.
+    pub fn excuse(&mut self, paused_ns: u64, now_ns: u64) {
+        if !std::mem::replace(&mut self.is_excused, true) {
+            let times = self.in_flight.iter_mut().map(|message| &mut message.sent_ns);
+            for time in times.chain([&mut self.progress_ns, &mut self.checkpoint.1]) {
+                *time = now_ns.min(*time + paused_ns);
+            }
+        }
+    }
+
+    /// The time at which the oldest message without a response was sent, on the monotonic clock.
+    pub fn awaits_response_since(&self) -> Option<u64> {
+        self.in_flight.front().map(|message| message.sent_ns)
+    }
+
+    /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have an old copy.
+    /// Then no write in this shard counts as applied, until the slot no longer does.
+    pub fn set_counted(&mut self, counted: &SlotSet, shard_of: impl Fn(Slot) -> usize) {
+        let lacking = counted.without(&self.slots).iter().map(shard_of).collect();
+        if std::mem::replace(&mut self.lacking, lacking) != lacking {
+            for shard in 0..self.shards.len() {
+                self.report_applied(shard);
+            }
+        }
+    }
+
+    /// Reports the last applied block of a shard, unless the replica lacks keys there.
+    fn report_applied(&mut self, shard: usize) {
+        let ShardPosition { next, applied, repaired_by, .. } = self.shards[shard];
+        if next != 0 && applied >= repaired_by && !self.lacking.contains(shard) {
+            self.applied.push((shard as u8, applied));
+        }
+    }
+
+    /// The blocks that the replica has applied since the last call: shards and numbers.
+    pub fn take_applied(&mut self) -> Vec<(u8, u64)> {
+        std::mem::take(&mut self.applied)
+    }
+}

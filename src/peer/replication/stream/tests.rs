@@ -1,0 +1,238 @@
+//! Tests of a stream, with a real log and a replica that only counts its changes.
+
+use std::collections::BTreeMap;
+
+use super::{KEEPALIVE_MS, MESSAGE_BYTES, Stream};
+use crate::replication::blocks::{changes, parts};
+use larder_base::slot::{Slot, slot_of};
+use larder_cluster::slot_set::SlotSet;
+use larder_store::db::{ExpiryUpdate, NewString};
+use larder_store::eviction::policy::Policy;
+use larder_store::key::ShardMap;
+use larder_store::keyspace::Keyspace;
+
+const CREDIT: usize = 4 * MESSAGE_BYTES;
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// A primary with one shard and two replicated slots. The replica of the stream has only the first one.
+struct Scene {
+    keyspace: Keyspace,
+    stream: Stream,
+    slots: [Slot; 2],
+    now_ns: u64,
+    /// Number of applied messages of the present stream.
+    messages: u64,
+    /// Changes that the replica has received, by slot.
+    received: BTreeMap<Slot, usize>,
+    /// The last unit that the replica has applied.
+    applied: Option<u64>,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, 0, 1, 0);
+        let slots = ["a", "b"].map(|key| slot_of(key.as_bytes()));
+        let numbers = slots.map(|slot| keyspace.shard_map().slot_in_shard(slot));
+        let first = keyspace.lock(0).log_slots(&numbers);
+        let mut stream = Stream::new(1, 1, 0);
+        stream.hold(0, first);
+        assert!(stream.join(&SlotSet::from_iter([slots[0]])), "there are no earlier blocks");
+        let mut own = SlotSet::default();
+        own.insert(slots[0]);
+        stream.open(1, &own, &[], CREDIT);
+        stream.take_applied();
+        let received = BTreeMap::new();
+        Self { keyspace, stream, slots, now_ns: 0, messages: 0, received, applied: None }
+    }
+
+    /// Writes a key and seals the block. Returns its number.
+    fn write(&mut self, key: &str, length: usize) -> u64 {
+        let key = self.keyspace.shard_map().key(key.as_bytes());
+        let value = vec![b'v'; length];
+        let mut shard = self.keyspace.lock(0);
+        let db = shard.db(0);
+        let found = db.peek(&key);
+        let value = NewString { bytes: &value, raw: false };
+        db.set_string(&key, found, value, ExpiryUpdate::Clear, 0).expect("room");
+        shard.seal().expect("a change").number
+    }
+
+    fn sealed(&self) -> u64 {
+        self.keyspace.lock(0).log_position().expect("a log") + 1
+    }
+
+    /// Sends the next message. The replica receives it, unless it is lost. Returns the length of its
+    /// payload.
+    fn send(&mut self, is_lost: bool) -> Option<usize> {
+        let sealed = [self.sealed()];
+        let mut payload = Vec::new();
+        let sequence = self.stream.next_sequence;
+        self.stream.next_message(&self.keyspace, &sealed, self.now_ns, &mut payload).then_some(())?;
+        if !is_lost {
+            assert_eq!(sequence, self.messages, "the messages are numbered");
+            self.messages += 1;
+            let mut unit = Vec::new();
+            for part in parts(&payload) {
+                let part = part.expect("a valid part");
+                unit.extend_from_slice(part.changes);
+                if part.ends_unit {
+                    self.applied = Some(part.number);
+                }
+            }
+            for change in changes(&unit).map_while(|change| change) {
+                *self.received.entry(change.0).or_default() += 1;
+            }
+        }
+        Some(payload.len())
+    }
+
+    /// The replica acknowledges all messages. Returns the last block that counts as applied.
+    fn acknowledge(&mut self) -> Option<u64> {
+        self.stream.record_applied(self.messages, CREDIT, self.now_ns);
+        self.stream.take_applied().last().map(|(_, number)| *number)
+    }
+
+    fn reopen(&mut self) {
+        let slots = self.stream.slots.clone();
+        let blocks = self.applied.map(|number| (0, number));
+        self.stream.open(self.stream.number + 1, &slots, blocks.as_slice(), CREDIT);
+        self.messages = 0;
+    }
+}
+
+#[test]
+fn a_replica_receives_only_changes_of_its_slots() {
+    let mut scene = Scene::new();
+    let other = scene.write("b", 1);
+    assert_eq!(scene.send(false), None, "there is no message without changes");
+    assert_eq!(scene.acknowledge(), Some(other), "the block counts all the same");
+    scene.write("a", 1);
+    assert!(scene.send(false).is_some());
+    // This block counts when the message before it is applied.
+    let last = scene.write("b", 1);
+    assert_eq!(scene.send(false), None);
+    assert!(scene.stream.awaits_response_since().is_some());
+    assert_eq!(scene.acknowledge(), Some(last));
+    assert_eq!(scene.received, BTreeMap::from([(scene.slots[0], 1)]));
+    assert!(!scene.stream.is_behind(&[scene.sealed()]));
+}
+
+#[test]
+fn lost_messages_are_sent_again() {
+    let mut scene = Scene::new();
+    scene.write("a", 1);
+    assert!(scene.send(false).is_some());
+    scene.write("a", 1);
+    assert!(scene.send(true).is_some());
+    // The response to the first message is lost, too.
+    scene.reopen();
+    let last = scene.write("a", 1);
+    assert!(scene.send(false).is_some());
+    assert_eq!(scene.acknowledge(), Some(last));
+    assert_eq!(scene.received[&scene.slots[0]], 3, "each change has arrived once");
+}
+
+#[test]
+fn blocks_of_a_joining_slot_are_held() {
+    let mut scene = Scene::new();
+    let before = scene.write("a", 1);
+    scene.stream.hold(0, before + 1);
+    scene.write("b", 1);
+    let joining = SlotSet::from_iter([scene.slots[1]]);
+    assert!(!scene.stream.join(&joining), "the replica lacks the first block");
+    assert!(scene.send(false).is_some());
+    assert_eq!(scene.acknowledge(), Some(before));
+    assert!(scene.stream.join(&joining));
+    assert!(scene.send(false).is_some());
+    assert_eq!(scene.received, BTreeMap::from([(scene.slots[0], 1), (scene.slots[1], 1)]));
+}
+
+#[test]
+fn a_repaired_key_delays_the_acknowledgement() {
+    let mut scene = Scene::new();
+    let first = scene.write("a", 1);
+    assert!(scene.send(false).is_some());
+    scene.stream.note_repair(0, first + 1);
+    assert_eq!(scene.acknowledge(), None);
+    assert!(!scene.stream.has_applied(&[first]));
+    let repair = scene.write("a", 1);
+    assert!(scene.send(false).is_some());
+    assert_eq!(scene.acknowledge(), Some(repair));
+    assert!(scene.stream.has_applied(&[repair]));
+}
+
+/// Otherwise, replies would leave although the replica could take the slot over with an old copy.
+#[test]
+fn no_block_counts_while_the_replica_lacks_a_counted_slot() {
+    let mut scene = Scene::new();
+    let mut counted = SlotSet::default();
+    for slot in &scene.slots {
+        counted.insert(*slot);
+    }
+    scene.stream.set_counted(&counted, |_| 0);
+    let block = scene.write("a", 1);
+    assert!(scene.send(false).is_some());
+    assert_eq!(scene.acknowledge(), None);
+    assert!(scene.stream.has_applied(&[block]));
+    scene.stream.set_counted(&scene.stream.slots.clone(), |_| 0);
+    assert_eq!(scene.acknowledge(), Some(block), "the slot table no longer lists the replica there");
+}
+
+#[test]
+fn long_blocks_are_split_and_wait_for_credit() {
+    let mut scene = Scene::new();
+    let block = scene.write("a", 2 * CREDIT);
+    let mut lengths = Vec::new();
+    while scene.applied != Some(block) {
+        match scene.send(false) {
+            Some(length) => lengths.push(length),
+            None => {
+                assert!(lengths.iter().sum::<usize>() >= CREDIT, "credit is left");
+                assert_eq!(scene.acknowledge(), None, "the unit is incomplete");
+                lengths.clear();
+            }
+        }
+        assert!(lengths.iter().all(|length| *length <= MESSAGE_BYTES + 100));
+    }
+    assert_eq!(scene.acknowledge(), Some(block));
+}
+
+#[test]
+fn an_idle_stream_sends_signs_of_life() {
+    let mut scene = Scene::new();
+    assert_eq!(scene.send(false), None);
+    scene.now_ns = KEEPALIVE_MS * 1_000_000;
+    assert_eq!(scene.send(false), Some(0));
+    scene.now_ns += SECOND_NS;
+    assert_eq!(scene.send(false), None, "there is no response yet");
+    assert_eq!(scene.stream.awaits_response_since(), Some(KEEPALIVE_MS * 1_000_000));
+}
+
+#[test]
+fn one_pause_of_the_primary_does_not_count() {
+    let mut scene = Scene::new();
+    for progresses in [true, false] {
+        scene.write("a", 1);
+        assert!(scene.send(false).is_some());
+        scene.now_ns += 5 * SECOND_NS;
+        scene.stream.excuse(5 * SECOND_NS, scene.now_ns);
+        assert_eq!(scene.stream.awaits_response_since(), Some(scene.now_ns));
+        assert_eq!(scene.stream.progress_ns, scene.now_ns);
+        if progresses {
+            assert!(scene.acknowledge().is_some());
+        }
+    }
+    let before = scene.stream.progress_ns;
+    scene.stream.excuse(5 * SECOND_NS, before + 5 * SECOND_NS);
+    assert_eq!(scene.stream.progress_ns, before);
+}
+
+#[test]
+fn a_replica_that_is_too_far_behind_loses_its_slots() {
+    let mut scene = Scene::new();
+    let block = scene.write("a", 1);
+    scene.keyspace.lock(0).release_blocks(block + 1);
+    assert_eq!(scene.send(false), None);
+    assert!(scene.stream.slots.is_empty() && !scene.stream.is_open);
+    assert_eq!(scene.stream.first_needed(0), None);
+}

@@ -1,0 +1,155 @@
+//! The messages of the streams: the request that opens one, the blocks, and the responses of the replica.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::ReplicaStreams;
+use crate::replication::stream::Stream;
+use crate::rpc::message::{self, REPLICA_IS_FULL, RpcRequest, RpcResponse};
+use larder_base::slot::Slot;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_set::SlotSet;
+use larder_store::transfer::import::LostKey;
+
+/// A stream without a response for this long is opened again, because messages were lost.
+const RESPONSE_TIMEOUT_MS: u64 = 1_000;
+
+impl ReplicaStreams {
+    /// The signal that there may be changes to send. `None` once the stream has ended for good.
+    pub fn wake_signal(&self, to: NodeProcess) -> Option<Arc<Notify>> {
+        let state = self.state.lock();
+        let (_, wake) =
+            state.streams.get(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
+        Some(Arc::clone(wake))
+    }
+
+    /// Ends the present stream to a replica. Returns the request that opens the next one, and its number.
+    pub fn reopen(&self, to: NodeProcess) -> Option<(u64, RpcRequest)> {
+        let mut state = self.state.lock();
+        let stream = state.next_number();
+        let copy = state.copies.get(&to.id).copied().unwrap_or(0);
+        let joining = state.joining.get(&to.id).cloned().unwrap_or_default();
+        let table = self.hub.cluster.router.view().table.full_version();
+        self.with_locked_stream(&mut state, to, |(current, ..)| {
+            current.close();
+            current.opening = stream;
+            let kept = current.counted.union(&joining).to_ranges();
+            (stream, RpcRequest::Attach { stream, slots: current.slots.to_ranges(), kept, copy, table })
+        })
+    }
+
+    /// Opens a stream if the replica has accepted the request. Returns whether it has.
+    pub fn open(&self, to: NodeProcess, number: u64, response: &RpcResponse) -> bool {
+        let RpcResponse::Attached { slots, blocks, credit, missing } = response else { return false };
+        let slots = SlotSet::from_ranges(slots);
+        let credit = *credit as usize;
+        // Blocks do not count as applied before these keys have arrived.
+        self.repair(to, missing);
+        self.with_stream(to, |(stream, ..)| {
+            // The response knows nothing of slots that were added since the request.
+            if stream.opening == number {
+                stream.open(number, &slots, blocks, credit);
+                stream.forget_unused_shards(&self.hub.keyspace);
+                stream.known_missing = missing.len() as u64;
+            }
+        });
+        self.end_unused_logs(&mut self.state.lock());
+        true
+    }
+
+    /// Ends the present stream to a replica. Its task opens the next one.
+    pub fn close(&self, to: NodeProcess) {
+        self.with_stream(to, |(stream, _, wake)| {
+            stream.close();
+            wake.notify_one();
+        });
+    }
+
+    /// Number of the present stream to a replica; `None` while none is open.
+    pub fn open_stream(&self, to: NodeProcess) -> Option<u64> {
+        self.with_stream(to, |(stream, ..)| stream.is_open.then_some(stream.number))?
+    }
+
+    /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream without responses is
+    /// closed instead.
+    pub fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
+        let keyspace = &self.hub.keyspace;
+        let mut state = self.state.lock();
+        let now_ns = self.note_time(&mut state);
+        self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
+            let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
+            if stream.awaits_response_since().is_some_and(is_overdue) {
+                stream.close();
+                return false;
+            }
+            let Stream { number, next_sequence: sequence, known_missing, .. } = *stream;
+            let request = RpcRequest::Blocks {
+                stream: number,
+                sequence,
+                now_ms: self.hub.clock.wall_ms(),
+                known_missing,
+            };
+            out.clear();
+            out.extend(message::encode(&request, &[]));
+            stream.next_message(keyspace, sealed, now_ns, out)
+        })
+        .unwrap_or(false)
+    }
+
+    /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
+    pub fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest, payload: &[u8]) {
+        let RpcRequest::Applied {
+            stream,
+            messages,
+            credit,
+            missing,
+            first_missing,
+            pressure_bytes,
+            is_refused,
+        } = notification
+        else {
+            return;
+        };
+        if self.open_stream(from) != Some(*stream) {
+            return;
+        }
+        self.hub.keyspace.add_pressure(*pressure_bytes);
+        let known = self.with_stream(from, |(stream, ..)| {
+            // Clients must be refused before the replies that wait for these messages make them send more.
+            self.hub.replication.set_full(from.id, payload == REPLICA_IS_FULL);
+            let end = first_missing.saturating_add(missing.len() as u64);
+            let known = stream.known_missing;
+            stream.known_missing = known.max(end);
+            known.saturating_sub(*first_missing) as usize
+        });
+        // The messages do not count as applied before these keys have arrived.
+        self.repair(from, missing.get(known.unwrap_or(0)..).unwrap_or_default());
+        let now_ns = self.hub.clock.mono_ns();
+        self.with_stream(from, |(stream, _, wake)| {
+            // The response to a heartbeat leaves nothing to send.
+            if *is_refused || stream.has_changes_in_flight() {
+                wake.notify_one();
+            }
+            if *is_refused {
+                // The replica may have ended copies after it applied their changes. The next stream shows which.
+                stream.close();
+            } else {
+                stream.record_applied(*messages, *credit as usize, now_ns);
+            }
+        });
+    }
+
+    /// Sends keys that a replica has lost as a whole. Until they arrive, blocks do not count as applied.
+    pub fn repair(&self, to: NodeProcess, missing: &[LostKey]) {
+        for lost in missing {
+            let Some(slot) = Slot::new(lost.slot) else { continue };
+            let key = self.hub.keyspace.map_of(slot.database()).key(&lost.name);
+            let mut shard = self.hub.keyspace.lock(key.shard);
+            shard.log_key(&key);
+            let block = shard.log_position().unwrap_or(0);
+            drop(shard);
+            self.with_stream(to, |(stream, ..)| stream.note_repair(key.shard, block));
+        }
+    }
+}

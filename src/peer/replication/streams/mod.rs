@@ -1,0 +1,295 @@
+//! The streams of changes from this node, one for each replica, and the replication logs that they read.
+//!
+//! The control thread and the replication threads share them. Steps that must not be apart, such as the begin of a log and
+//! the hold of its blocks, run under one hold of the lock. It is taken before that of any shard.
+//!
+//! The streams *rest* while all are open and their replicas have every sealed block. No timer checks them then.
+//!
+//! - `logs`: begins, seals and ends the logs, and bounds the backlog
+//! - `messages`: opens streams, builds their messages, and handles the responses
+//! - `copies`: continues a first copy with the log
+
+mod copies;
+mod logs;
+mod messages;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::futures::Notified;
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
+
+pub use self::logs::UnsealedShards;
+use crate::replication::lag::SealHistory;
+use crate::replication::stream::Stream;
+use larder_base::lock::Mutex;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::Hub;
+use larder_store::shard_set::ShardSet;
+
+/// A replica that makes progress may lag by this many times the time that one without progress has.
+const LAG_PER_STALL: u64 = 4;
+/// Time between two steps from which this node counts as suspended. Unless the streams rest, it seals several
+/// times in it.
+const SUSPENDED_MS: u64 = 100;
+
+/// The streams of this node; see the module.
+pub struct ReplicaStreams {
+    hub: Arc<Hub>,
+    state: Mutex<StreamsState>,
+    /// False while the streams rest. It changes under the lock.
+    is_active: watch::Sender<bool>,
+    /// Notified when a replica has applied blocks.
+    progress: Notify,
+}
+
+struct StreamsState {
+    streams: BTreeMap<NodeId, (Stream, Arc<Notify>)>,
+    /// Numbers of the first copies in progress, by replica.
+    copies: BTreeMap<NodeId, u64>,
+    /// First copies that the log continues already, by replica.
+    joining: BTreeMap<NodeId, SlotSet>,
+    /// A node receives one first copy at a time from this one.
+    copy_turns: BTreeMap<NodeId, Arc<AsyncMutex<()>>>,
+    /// For each shard, the bytes of its backlog.
+    backlog: Vec<usize>,
+    /// Shards with sealed blocks, as bits.
+    unreleased: ShardSet,
+    /// For each shard, the number of the first block that is not sealed.
+    sealed: Vec<u64>,
+    history: SealHistory,
+    logged: SlotSet,
+    /// Slots for which replies wait for replicas, perhaps for lost ones.
+    awaited: SlotSet,
+    /// Number of the latest stream or first copy.
+    last_number: u64,
+    /// Time of the last step, on the monotonic clock.
+    seen_ns: u64,
+}
+
+impl StreamsState {
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}
+
+impl ReplicaStreams {
+    /// Creates the state of a node without replicas.
+    pub fn new(hub: Arc<Hub>) -> Self {
+        let state = StreamsState {
+            streams: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            joining: BTreeMap::new(),
+            copy_turns: BTreeMap::new(),
+            backlog: vec![0; hub.keyspace.shards()],
+            unreleased: ShardSet::EMPTY,
+            sealed: vec![0; hub.keyspace.shards()],
+            history: SealHistory::default(),
+            logged: SlotSet::default(),
+            awaited: SlotSet::default(),
+            last_number: 0,
+            seen_ns: 0,
+        };
+        Self { hub, state: Mutex::new(state), is_active: watch::Sender::new(false), progress: Notify::new() }
+    }
+
+    /// A number that is higher than those of all earlier streams and first copies.
+    pub fn next_number(&self) -> u64 {
+        self.state.lock().next_number()
+    }
+
+    /// Follows whether the streams are active; false while they rest.
+    pub fn subscribe_to_activity(&self) -> watch::Receiver<bool> {
+        self.is_active.subscribe()
+    }
+
+    /// Begins or ends the rest of the streams.
+    fn update_activity(&self, state: &mut StreamsState) {
+        let is_active = !state.unreleased.is_empty()
+            || self.hub.replication.is_lagging()
+            || state.streams.values().any(|(stream, _)| !stream.is_whole());
+        if is_active == *self.is_active.borrow() {
+            return;
+        }
+        // The time of a rest is neither a suspension of this node nor a stall of a replica.
+        if is_active {
+            state.seen_ns = self.hub.clock.mono_ns();
+            for (stream, _) in state.streams.values_mut() {
+                stream.progress_ns = state.seen_ns;
+            }
+        }
+        self.is_active.send_replace(is_active);
+    }
+
+    /// Returns the time. Leaves out the time in which this node was suspended, or all replicas would seem to be lost.
+    fn note_time(&self, state: &mut StreamsState) -> u64 {
+        let now_ns = self.hub.clock.mono_ns();
+        let paused_ns = now_ns.saturating_sub(std::mem::replace(&mut state.seen_ns, now_ns));
+        if paused_ns > SUSPENDED_MS * 1_000_000 && *self.is_active.borrow() {
+            for (stream, _) in state.streams.values_mut() {
+                stream.excuse(paused_ns, now_ns);
+            }
+        }
+        now_ns
+    }
+
+    /// Ends the streams to all other processes than these, and returns those that have no stream yet.
+    pub fn set_replicas(&self, replicas: &[NodeProcess]) -> Vec<NodeProcess> {
+        let mut state = self.state.lock();
+        let now_ns = self.hub.clock.mono_ns();
+        let before = state.streams.len();
+        state.streams.retain(|id, (stream, wake)| {
+            let is_current = replicas.contains(&NodeProcess { id: *id, incarnation: stream.incarnation });
+            if !is_current {
+                self.hub.replication.forget(*id);
+                wake.notify_one();
+            }
+            is_current
+        });
+        if state.streams.len() < before {
+            self.end_unused_logs(&mut state);
+        }
+        let is_new = |replica: &&NodeProcess| !state.streams.contains_key(&replica.id);
+        let added: Vec<NodeProcess> = replicas.iter().filter(is_new).copied().collect();
+        for &NodeProcess { id, incarnation } in &added {
+            let stream = Stream::new(incarnation, self.hub.keyspace.shards(), now_ns);
+            state.streams.insert(id, (stream, Arc::default()));
+        }
+        self.update_activity(&mut state);
+        added
+    }
+
+    /// Runs `with` on the stream to a process, and reports the blocks that it has applied. `None` without a
+    /// stream.
+    fn with_stream<R>(
+        &self,
+        to: NodeProcess,
+        with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
+    ) -> Option<R> {
+        self.with_locked_stream(&mut self.state.lock(), to, with)
+    }
+
+    /// As [`Self::with_stream`], for the holder of the lock.
+    fn with_locked_stream<R>(
+        &self,
+        state: &mut StreamsState,
+        to: NodeProcess,
+        with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
+    ) -> Option<R> {
+        let StreamsState { streams, sealed, .. } = &mut *state;
+        let (stream, wake) =
+            streams.get_mut(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
+        let result = with((stream, sealed, wake));
+        let applied = stream.take_applied();
+        if !applied.is_empty() {
+            self.progress.notify_waiters();
+        }
+        for (shard, block) in applied {
+            self.hub.replication.record_applied(to.id, shard, block);
+        }
+        self.update_activity(state);
+        Some(result)
+    }
+
+    /// Completes when a replica has applied further blocks since this call.
+    pub fn progress(&self) -> Notified<'_> {
+        self.progress.notified()
+    }
+
+    /// The processes to which this node has streams.
+    pub fn replicas(&self) -> Vec<NodeProcess> {
+        self.state
+            .lock()
+            .streams
+            .iter()
+            .map(|(id, (stream, _))| NodeProcess { id: *id, incarnation: stream.incarnation })
+            .collect()
+    }
+
+    /// Whether a node knows that it needs no copy of this node's slots.
+    pub fn is_idle(&self, to: NodeProcess) -> bool {
+        let is_idle =
+            |stream: &Stream| stream.is_open && stream.slots.is_empty() && stream.counted.is_empty();
+        let is_copying = self.state.lock().copies.contains_key(&to.id);
+        self.with_stream(to, |(stream, ..)| is_idle(stream) && !is_copying).unwrap_or(true)
+    }
+
+    /// Slots of which a replica has a copy that follows the changes.
+    pub fn slots(&self, to: NodeProcess) -> SlotSet {
+        self.with_stream(to, |(stream, ..)| stream.slots.clone()).unwrap_or_default()
+    }
+
+    /// Slots for which replies wait for a replica.
+    pub fn counted_slots(&self, to: NodeProcess) -> SlotSet {
+        self.with_stream(to, |(stream, ..)| stream.counted.clone()).unwrap_or_default()
+    }
+
+    /// Sets the slots for which replies wait for a replica. Call it after each change of them, and of its
+    /// copies.
+    pub fn set_counted(&self, to: NodeProcess, counted: &SlotSet) {
+        let shard_map = self.hub.keyspace.shard_map();
+        self.with_stream(to, |(stream, _, wake)| {
+            stream.set_counted(counted, |slot| shard_map.shard_of(slot));
+            let earlier = std::mem::replace(&mut stream.counted, counted.clone());
+            if !earlier.is_subset(&counted.union(&stream.slots)) {
+                // The next stream tells the replica that it can drop its copy.
+                stream.close();
+                wake.notify_one();
+            }
+        });
+    }
+
+    /// Removes slots from the stream to a replica, which then drops its copies.
+    pub fn remove_slots(&self, to: NodeProcess, removed: &SlotSet) {
+        let is_changed = self.with_stream(to, |(stream, _, wake)| {
+            let is_changed = stream.slots.intersects(removed);
+            if is_changed {
+                stream.remove_slots(&self.hub.keyspace, removed);
+                stream.close();
+                wake.notify_one();
+            }
+            is_changed
+        });
+        if is_changed == Some(true) {
+            self.end_unused_logs(&mut self.state.lock());
+        }
+    }
+
+    /// Whether a replica has made no progress for this long although there are changes, cannot be reached, or lags by
+    /// `LAG_PER_STALL` times as long.
+    pub fn is_stalled(&self, to: NodeProcess, limit_ns: u64) -> bool {
+        let mut state = self.state.lock();
+        let now_ns = self.note_time(&mut state);
+        let is_stalled = self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
+            if !*self.is_active.borrow() || stream.is_open && !stream.is_behind(sealed) {
+                stream.progress_ns = now_ns;
+            }
+            stream.lag_ns(sealed, now_ns) > LAG_PER_STALL * limit_ns
+                || now_ns.saturating_sub(stream.progress_ns) > limit_ns
+        });
+        is_stalled.unwrap_or(true)
+    }
+
+    /// Age of the oldest change that a replica has not applied.
+    pub fn lag_ns(&self) -> u64 {
+        let StreamsState { streams, sealed, .. } = &mut *self.state.lock();
+        let now_ns = self.hub.clock.mono_ns();
+        streams.values_mut().map(|(stream, _)| stream.lag_ns(sealed, now_ns)).max().unwrap_or(0)
+    }
+
+    /// Whether all replicas for which replies in these slots wait have the slots, and have applied these blocks.
+    pub fn counted_have_applied(&self, slots: &SlotSet, blocks: &[u64]) -> bool {
+        self.state.lock().streams.values().all(|(stream, _)| {
+            let counted = stream.counted.intersection(slots);
+            counted.is_empty()
+                || counted.is_subset(&stream.slots) && stream.is_open && stream.has_applied(blocks)
+        })
+    }
+
+    /// Whether a replica has applied these blocks, one for each shard.
+    pub fn has_applied(&self, to: NodeProcess, blocks: &[u64]) -> bool {
+        self.with_stream(to, |(stream, ..)| stream.is_open && stream.has_applied(blocks)).unwrap_or(false)
+    }
+}
