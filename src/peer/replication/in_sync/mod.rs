@@ -172,15 +172,17 @@ impl InSyncSets {
     /// Applies new slot tables until none has arrived for `SETTLE_MS`, `PERIOD_MS` has passed, or a write misses a copy.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
         let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
+        let mut has_missed = false;
         loop {
+            // Each way out passes here, because the next step needs the newest table. With an earlier one, it would serve
+            // the slots that have just arrived without a log, and their replies would wait for no replica (R16).
             let table = tables.borrow_and_update().clone();
-            if !self.follow_table(table) || self.node.clock().mono_ns() >= deadline_ns {
+            if !self.follow_table(table) || has_missed || self.node.clock().mono_ns() >= deadline_ns {
                 return;
             }
             tokio::select! {
                 biased;
-                () = self.node.hub().replication.wait_for_missed() => return,
-                // The next round sees whether the table has changed.
+                () = self.node.hub().replication.wait_for_missed() => has_missed = true,
                 _ = timeout(Duration::from_millis(SETTLE_MS), tables.changed()) => {}
             }
         }
