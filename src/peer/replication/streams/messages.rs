@@ -100,7 +100,7 @@ impl ReplicaStreams {
     /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
     pub fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest, payload: &[u8]) {
         let RpcRequest::Applied {
-            stream,
+            stream: number,
             messages,
             credit,
             missing,
@@ -111,11 +111,16 @@ impl ReplicaStreams {
         else {
             return;
         };
-        if self.open_stream(from) != Some(*stream) {
+        if self.open_stream(from) != Some(*number) {
             return;
         }
         self.hub.keyspace.add_pressure(*pressure_bytes);
+        // The lock is free between the steps below, and `repair` may wait long for a shard. A later stream may open in that
+        // time. It numbers its messages from 0 again, so this response would acknowledge messages that have not arrived.
         let known = self.with_stream(from, |(stream, ..)| {
+            if stream.number != *number {
+                return 0;
+            }
             // Clients must be refused before the replies that wait for these messages make them send more.
             self.hub.replication.set_full(from.id, payload == REPLICA_IS_FULL);
             let end = first_missing.saturating_add(missing.len() as u64);
@@ -127,6 +132,9 @@ impl ReplicaStreams {
         self.repair(from, missing.get(known.unwrap_or(0)..).unwrap_or_default());
         let now_ns = self.hub.clock.mono_ns();
         self.with_stream(from, |(stream, _, wake)| {
+            if stream.number != *number {
+                return;
+            }
             // The response to a heartbeat leaves nothing to send.
             if *is_refused || stream.has_changes_in_flight() {
                 wake.notify_one();
