@@ -187,7 +187,9 @@ impl Connection {
         if self.pipeline.is_some() {
             self.collect_remote_replies(cx, scratch);
         }
-        if self.movable.unsent.is_some() {
+        // An aborted connection may still have replies that must never leave: their writes may be lost in a failover, or
+        // the lease has expired before they were complete (R1).
+        if self.movable.unsent.is_some() && self.movable.state != ConnectionState::Aborted {
             self.send(cx, scratch);
         }
         if self.batched.is_some() {
@@ -365,6 +367,7 @@ impl Connection {
     /// Writes the unsent replies, or those in the worker's buffer if there are none, as far as the socket
     /// accepts them.
     fn send(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
+        debug_assert_ne!(self.movable.state, ConnectionState::Aborted, "an aborted connection sends nothing");
         let Scratch { worker, output, .. } = scratch;
         let stats = &worker.state.stats;
         let reply = self.movable.unsent.as_deref_mut().unwrap_or(output);
