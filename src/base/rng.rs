@@ -32,6 +32,18 @@ impl Rng {
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
+
+    /// The index of one of the `weights`, with a probability in proportion to it; 0 if all are 0.
+    pub fn weighted_index(&mut self, weights: impl Iterator<Item = u64> + Clone) -> usize {
+        let mut left = self.below(weights.clone().sum());
+        for (index, weight) in weights.enumerate() {
+            if left < weight {
+                return index;
+            }
+            left -= weight;
+        }
+        0
+    }
 }
 
 /// Fills `bytes` from the system's generator, for secrets that no seed may repeat. `None` if it fails.

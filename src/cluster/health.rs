@@ -190,8 +190,10 @@ pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
     let counts =
         |member: &&Member| (member.weight > 0 || member.id == own) && table.is_gateway_cut_off(member.id);
     let failing: Vec<&Member> = links.iter().map(|link| link.from).filter(counts).collect();
-    let slots =
-        failing.iter().fold(SlotSet::default(), |all, from| all.union(&table.slots_cut_off_from(from.id)));
+    let mut slots = SlotSet::default();
+    for member in &failing {
+        slots = slots.union(&table.slots_cut_off_from(member.id));
+    }
     Some(match listed(failing.iter().map(|member| member.name.clone()).collect(), " and ") {
         Some(names) => {
             let reason =

@@ -287,14 +287,16 @@ impl Placement {
 
     /// Cuts the slots of a part's owner into runs by the weights of `partners`. Returns the number of the part's run.
     fn run_of(&self, part: &Part, partners: &[u16]) -> usize {
-        let mut weights = partners.iter().map(|index| u128::from(self.nodes[usize::from(*index)].weight));
+        let weights = partners.iter().map(|index| u128::from(self.nodes[usize::from(*index)].weight));
         let position = (weights.clone().sum::<u128>() * u128::from(part.position)) >> u32::BITS;
         let mut end = 0;
-        let ends_behind = |weight| {
+        for (run, weight) in weights.enumerate() {
             end += weight;
-            end > position
-        };
-        weights.position(ends_behind).unwrap_or(0)
+            if end > position {
+                return run;
+            }
+        }
+        0
     }
 
     /// Chooses the missing replicas of a part, among the present ones or all nodes.

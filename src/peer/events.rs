@@ -209,7 +209,9 @@ pub async fn follow_state(node: Arc<Node>) {
                 format!("{name} serves no keys, because its lease has expired: {}", status.reason)
             };
             hub.events.record(Event { is_warning: true, ..hub.own_event(EventKind::QuorumLost, text) });
-        } else if let Some(lost_ms) = lost_ms.take_if(|_| is_serving(status.state)) {
+        } else if is_serving(status.state)
+            && let Some(lost_ms) = lost_ms.take()
+        {
             let took = duration(node.now_ms() - lost_ms);
             let text = |name: &str| format!("{name} serves again after {took} without a lease");
             hub.events.record(hub.own_event(EventKind::QuorumBack, text));

@@ -103,9 +103,12 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<
         file.commit().map(|()| saved)
     };
     let is_interrupted = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted;
-    let result = (1..ATTEMPTS).fold(attempt(), |result, _| {
-        if result.as_ref().is_err_and(is_interrupted) { attempt() } else { result }
-    });
+    let mut result = attempt();
+    for _ in 1..ATTEMPTS {
+        if result.as_ref().is_err_and(is_interrupted) {
+            result = attempt();
+        }
+    }
     // A node never loads an earlier snapshot, so that must not take the room of the one of its shutdown.
     let result = match result {
         Err(error) if options.node.is_some() && error.kind() == io::ErrorKind::StorageFull => {

@@ -71,8 +71,13 @@ impl JobRunner {
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
-    let spawned = thread::Builder::new().name(name.to_owned()).spawn(work);
-    spawned.inspect_err(|error| error!("cannot start a thread: {error}")).ok()
+    match thread::Builder::new().name(name.to_owned()).spawn(work) {
+        Ok(thread) => Some(thread),
+        Err(error) => {
+            error!("cannot start a thread: {error}");
+            None
+        }
+    }
 }
 
 impl Jobs {
@@ -84,10 +89,10 @@ impl Jobs {
             self.start_upgrade();
             self.hub.persistence.wait_for_request(if self.awaits_thread() { THREAD_CHECK } else { CHECK });
         }
-        let replication = self.replication.map(|(thread, link)| {
+        if let Some((_, link)) = &self.replication {
             link.progress.is_cancelled.store(true, Ordering::Release);
-            thread
-        });
+        }
+        let replication = self.replication.map(|(thread, _)| thread);
         // A panic has been printed.
         for thread in self.save.into_iter().chain(self.senders).chain(replication) {
             let _ = thread.join();

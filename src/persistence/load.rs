@@ -70,7 +70,9 @@ struct FileReader<'a>(&'a File, u64);
 
 impl Read for FileReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read_at(buffer, self.1).inspect(|read| self.1 += *read as u64)
+        let read = self.0.read_at(buffer, self.1)?;
+        self.1 += read as u64;
+        Ok(read)
     }
 }
 
@@ -186,7 +188,10 @@ fn verify_whole(file: &File, bytes: u64, start: &[u8], end: &[u8]) -> Result<(),
 fn load_functions(hub: &Arc<Hub>, mut loaded: Loaded) -> Loaded {
     let mut client = ImportClient::new(Arc::clone(hub));
     // The libraries of a cluster come with the slot table. Those of the file may have been deleted since.
-    for source in std::mem::take(&mut loaded.functions).into_iter().filter(|_| !hub.cluster.is_enabled()) {
+    if hub.cluster.is_enabled() {
+        loaded.functions.clear();
+    }
+    for source in std::mem::take(&mut loaded.functions) {
         let command = OwnedArgs::from_slices(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source]);
         if client.run(0, command.as_args()).starts_with(b"-") {
             loaded.skipped.add("invalid function library", 1);

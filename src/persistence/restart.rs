@@ -235,21 +235,28 @@ pub fn end(
     jobs.stop();
     let ending = hub.persistence.status().ending;
     let Ending::Upgrade { through_memory, .. } = ending else { return save_file() };
-    let in_memory =
-        (saves() && through_memory).then(|| upgrade::save_in_memory(hub, options)).and_then(|saved| {
-            saved
-                .inspect_err(|error| {
-                    error!("cannot save the snapshot in memory: {error}; restarting instead")
-                })
-                .ok()
-        });
+    let mut in_memory = None;
+    if saves() && through_memory {
+        match upgrade::save_in_memory(hub, options) {
+            Ok(file) => in_memory = Some(file),
+            Err(error) => error!("cannot save the snapshot in memory: {error}; restarting instead"),
+        }
+    }
     // A failed save must not prevent the restart.
-    let save_or_log = || save_file().inspect_err(|reason| error!("{reason:#}")).err();
+    let save_or_log = || {
+        let reason = save_file().err()?;
+        error!("{reason:#}");
+        Some(reason)
+    };
     let is_in_memory = in_memory.is_some();
     let failure = if is_in_memory { None } else { save_or_log() };
     let loss = failure.map(|reason| format!("the new program runs, but without the keys: {reason:#}"));
     // The old binary may reject the new configuration and exit, which would lose the snapshot in memory.
-    let on_failure = || drop(is_in_memory.then(save_or_log));
+    let on_failure = || {
+        if is_in_memory {
+            save_or_log();
+        }
+    };
     let error =
         program.replace_this_process(hub, in_memory, listeners, &loss.unwrap_or_default(), on_failure);
     Err(anyhow!("cannot restart: {error}"))

@@ -115,7 +115,10 @@ fn write_keys(
         let is_wanted = |slot| {
             let is_served = || router.serves(slot) && router.is_leased(hub.clock.boot_ns());
             let is_wanted = options.node.map_or_else(is_served, |(_, wanted)| wanted.contains(slot));
-            is_wanted.then(|| slots.insert(slot)).is_some()
+            if is_wanted {
+                slots.insert(slot);
+            }
+            is_wanted
         };
         // The system call is too slow for a snapshot at full speed.
         let began_ns = (options.pace == SavePace::Background).then(thread_cpu_ns);

@@ -307,7 +307,7 @@ pub fn inherit() -> anyhow::Result<Inherited> {
     }
     let (Settings { parameters, users, primary }, rules) =
         load_settings(descriptors.pop()).context("cannot read the settings of the earlier program")?;
-    let snapshot = descriptors.pop_if(|_| kind == WITH_SNAPSHOT).map(File::from);
+    let snapshot = if kind == WITH_SNAPSHOT { descriptors.pop().map(File::from) } else { None };
     let listeners = descriptors.into_iter().map(TcpListener::from).collect();
     Ok(Inherited { listeners, snapshot, parameters, users: Some(users), rules, primary, failure })
 }

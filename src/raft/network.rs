@@ -83,17 +83,20 @@ impl RaftRequest {
         match self {
             Self::Append(append) => {
                 let mut last = append.prev_log_id;
-                let follow = append.entries.iter().all(|entry| {
+                for entry in &append.entries {
                     let next = last.map_or(0, |last| last.index.saturating_add(1));
                     let follows = entry.log_id.index == next && Some(entry.log_id) > last;
+                    let is_valid =
+                        follows && is_valid_entry(entry) && entry.log_id.leader_id <= append.vote.leader_id;
+                    if !is_valid {
+                        return false;
+                    }
                     last = Some(entry.log_id);
-                    follows && is_valid_entry(entry) && entry.log_id.leader_id <= append.vote.leader_id
-                });
+                }
                 let knows = |id: &Option<LogId>| {
                     id.is_none_or(|id| is_in_range(&id) && id.leader_id <= append.vote.leader_id)
                 };
                 is_leader_vote(&append.vote, from)
-                    && follow
                     && append.entries.len() <= RAFT_LOG_BATCH
                     && knows(&append.prev_log_id)
                     && knows(&append.leader_commit)

@@ -250,11 +250,14 @@ impl RaftLogReader<TypeConfig> for RaftLog {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = self.try_get_log_entries(start..end).await?;
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        let mut count = 0;
+        for entry in &entries {
             bytes += postcard::to_allocvec(entry).map_or(0, |encoded| encoded.len());
-            bytes <= RAFT_MESSAGE_MAX_BYTES / 2
-        };
-        let count = entries.iter().take_while(fits).count();
+            if bytes > RAFT_MESSAGE_MAX_BYTES / 2 {
+                break;
+            }
+            count += 1;
+        }
         entries.truncate(count.max(1));
         Ok(entries)
     }

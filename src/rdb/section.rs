@@ -93,7 +93,9 @@ impl Section {
     pub fn verify(self) -> Option<(Trailer, Batch)> {
         let Self { trailer, mut bytes } = self;
         let (summed, sum) = bytes.split_at(bytes.len() - CHECKSUM_DIGITS);
-        (hexadecimal(sum)? == continue_crc64(trailer.checksum_before, summed)).then_some(())?;
+        if hexadecimal(sum)? != continue_crc64(trailer.checksum_before, summed) {
+            return None;
+        }
         bytes.truncate(bytes.len() - TRAILER_BYTES);
         if trailer.number == 0 {
             bytes.drain(..HEADER_BYTES.min(bytes.len()));

@@ -166,16 +166,13 @@ impl OwnedArgs {
     /// If their total length exceeds 4 GiB.
     pub fn from_slices<A: AsRef<[u8]>>(arguments: &[A]) -> Self {
         let mut bytes = Vec::with_capacity(arguments.iter().map(|one| one.as_ref().len()).sum());
-        let ranges = arguments
-            .iter()
-            .map(|argument| {
-                let argument = argument.as_ref();
-                let start = u32::try_from(bytes.len()).expect("arguments below 4 GiB");
-                bytes.extend_from_slice(argument);
-                let end = u32::try_from(bytes.len()).expect("arguments below 4 GiB");
-                Range32 { start, len: end - start }
-            })
-            .collect();
+        let mut ranges = SmallVec::with_capacity(arguments.len());
+        for argument in arguments {
+            let start = u32::try_from(bytes.len()).expect("arguments below 4 GiB");
+            bytes.extend_from_slice(argument.as_ref());
+            let end = u32::try_from(bytes.len()).expect("arguments below 4 GiB");
+            ranges.push(Range32 { start, len: end - start });
+        }
         Self { bytes: bytes.into_boxed_slice(), ranges }
     }
 

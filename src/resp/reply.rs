@@ -177,7 +177,8 @@ impl Reply {
         }
         let buffer = self.out.tail();
         let length = bytes.len();
-        let [tens, ones] = [length / 10, length % 10].map(|digit| b'0' + digit as u8);
+        let tens = b'0' + (length / 10) as u8;
+        let ones = b'0' + (length % 10) as u8;
         if length < 10 {
             buffer.extend_from_slice(&[b'$', ones, b'\r', b'\n']);
         } else {

@@ -105,7 +105,9 @@ impl ReplyFramer {
 pub fn parse_array_header(reply: &[u8]) -> Option<(usize, usize)> {
     let length = memchr::memchr(b'\n', reply)?;
     let text = reply.get(1..length)?.strip_suffix(b"\r")?;
-    matches!(reply.first(), Some(b'*' | b'~')).then_some(())?;
+    if !matches!(reply.first(), Some(b'*' | b'~')) {
+        return None;
+    }
     Some((parse_count(text).ok()?, length + 1))
 }
 

@@ -96,9 +96,11 @@ fn end_rests(hub: &Hub, workers: &[WorkerHandle], now_ms: u64) -> u64 {
 
 /// Sums the statistics of all workers.
 fn throughput(hub: &Hub) -> Throughput {
-    hub.stats.threads().fold(Throughput::default(), |sum, stats| Throughput {
-        commands: sum.commands + stats.commands_processed.get() as f64,
-        input_bytes: sum.input_bytes + stats.net_input_bytes.get() as f64,
-        output_bytes: sum.output_bytes + stats.net_output_bytes.get() as f64,
-    })
+    let mut sum = Throughput::default();
+    for stats in hub.stats.threads() {
+        sum.commands += stats.commands_processed.get() as f64;
+        sum.input_bytes += stats.net_input_bytes.get() as f64;
+        sum.output_bytes += stats.net_output_bytes.get() as f64;
+    }
+    sum
 }

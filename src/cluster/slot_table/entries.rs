@@ -95,14 +95,17 @@ impl SlotTable {
 
     /// Replaces the entries that [`Self::slots`] has returned. Unused databases stay unused.
     pub(super) fn set_slots(&mut self, slots: &[SlotEntry]) {
-        let mut next = 0;
-        let hash_ranges = slots[..SLOT_COUNT].chunk_by(|left, right| left == right).map(|same| {
-            let start = next;
-            next += same.len() as u16;
-            same[0].to_range(start, next - 1)
-        });
-        let replaced = |range: &SlotRange| slots[usize::from(range.start)].to_range(range.start, range.end);
-        self.set_ranges(hash_ranges.chain(self.database_ranges().iter().map(replaced)).collect());
+        let mut ranges = Vec::new();
+        let mut start = 0;
+        for same in slots[..SLOT_COUNT].chunk_by(|left, right| left == right) {
+            let next = start + same.len() as u16;
+            ranges.push(same[0].to_range(start, next - 1));
+            start = next;
+        }
+        for range in self.database_ranges() {
+            ranges.push(slots[usize::from(range.start)].to_range(range.start, range.end));
+        }
+        self.set_ranges(ranges);
     }
 
     /// Changes the slots of each range in the same way.

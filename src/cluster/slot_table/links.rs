@@ -82,8 +82,11 @@ impl SlotTable {
 
     /// The slots that the gateway of a member cannot serve, because its links to their owners are broken.
     pub fn slots_cut_off_from(&self, id: NodeId) -> SlotSet {
-        let links = self.broken_links().into_iter().filter(|link| link.from.id == id);
-        links.fold(SlotSet::default(), |slots, link| slots.union(&self.owned_slots(link.to.id)))
+        let mut slots = SlotSet::default();
+        for link in self.broken_links().into_iter().filter(|link| link.from.id == id) {
+            slots = slots.union(&self.owned_slots(link.to.id));
+        }
+        slots
     }
 
     /// Whether the member has a gateway that cannot serve all slots for a broken link.

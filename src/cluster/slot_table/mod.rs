@@ -303,6 +303,11 @@ impl SlotTable {
         self.index_of(id).map(|at| &self.members[at])
     }
 
+    /// Whether this process of a node is the member, present or absent.
+    pub fn lists(&self, process: NodeProcess) -> bool {
+        self.member(process.id).is_some_and(|member| member.process() == process)
+    }
+
     /// Finds a member, unless it is absent or another process of that node has replaced this one.
     pub fn current_member(&self, id: NodeId, incarnation: u64) -> Option<&Member> {
         self.member(id).filter(|member| member.incarnation == incarnation && member.is_present())

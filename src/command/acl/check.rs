@@ -261,8 +261,11 @@ pub(super) fn end_denied_feeds(hub: &Hub) {
 
 /// The most specific reason among those of all selectors; `None` if one of them allows the request.
 pub fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<Denied> {
-    let mut denials = user.all_selectors().map(|selector| selector_denial(selector, command, args));
-    denials.try_fold(Denied::COMMAND, |most, denied| Some(most.max(denied?)))
+    let mut most = Denied::COMMAND;
+    for selector in user.all_selectors() {
+        most = most.max(selector_denial(selector, command, args)?);
+    }
+    Some(most)
 }
 
 fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Option<Denied> {
@@ -277,7 +280,9 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
         return Some(Denied::COMMAND);
     }
     // A script may ask about an incomplete request.
-    spec.accepts(args.len()).then_some(())?;
+    if !spec.accepts(args.len()) {
+        return None;
+    }
     if spec.written_prefix.is_some_and(|prefix_of| !selector.has_prefix(prefix_of(args), permission::WRITE)) {
         return Some(Denied { reason: DenialReason::Key, at: args.len() - 1 });
     }

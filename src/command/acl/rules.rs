@@ -150,7 +150,11 @@ fn apply_to_user(user: &mut User, rule: &[u8], initial: InitialChannels) -> Resu
 }
 
 fn push<T>(list: &mut Vec<T>, item: T) -> Result<(), &'static str> {
-    (list.len() < RULES_MAX).then(|| list.push(item)).ok_or(TOO_MANY)
+    if list.len() >= RULES_MAX {
+        return Err(TOO_MANY);
+    }
+    list.push(item);
+    Ok(())
 }
 
 fn apply_password(user: &mut User, kind: u8, text: &[u8]) -> Result<(), &'static str> {

@@ -127,8 +127,13 @@ pub fn parse_file(text: &str, initial: InitialChannels) -> Result<UserMap, (usiz
 /// Parses rules that another program has written. A later release may know more commands, and the user must not get
 /// more permissions than intended. So invalid rules give a disabled user.
 fn parse_user(name: &str, text: &str) -> Arc<User> {
-    let report = |why: &AclError| error!("the user {name} cannot log in at this server: {why}");
-    let user = rules::parse(name, text, InitialChannels::None).inspect_err(report).unwrap_or_default();
+    let user = match rules::parse(name, text, InitialChannels::None) {
+        Ok(user) => user,
+        Err(why) => {
+            error!("the user {name} cannot log in at this server: {why}");
+            User::default()
+        }
+    };
     Arc::new(User { name: name.to_owned(), ..user })
 }
 

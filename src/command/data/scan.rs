@@ -166,13 +166,13 @@ fn epoch_of(view: &RoutingView, slot: u32) -> Option<u64> {
 
 /// The first slot from `slot` on that this node does not own, or [`END`].
 fn owned_until(view: &RoutingView, slot: u32) -> u32 {
-    view.table
-        .owned_ranges(view.node_id)
-        .fold(slot, |end, range| {
-            let is_next = (u32::from(range.start)..=u32::from(range.end)).contains(&end);
-            if is_next { u32::from(range.end) + 1 } else { end }
-        })
-        .min(END)
+    let mut end = slot;
+    for range in view.table.owned_ranges(view.node_id) {
+        if (u32::from(range.start)..=u32::from(range.end)).contains(&end) {
+            end = u32::from(range.end) + 1;
+        }
+    }
+    end.min(END)
 }
 
 /// Collects keys from `next` on, in all visible slots or in owned ones up to `owned_end`. Returns the next position.
@@ -392,14 +392,9 @@ fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.data.for_each_part(|shard, db| weights.push((shard, db.entries() as u64)));
     // Picks a shard in proportion to its number of keys. The following shards are tried if all its keys have
     // expired.
-    let mut pick = cx.worker.rng.below(weights.iter().map(|(_, weight)| weight).sum());
-    let first = weights.iter().position(|&(_, weight)| {
-        let here = pick < weight;
-        pick = pick.saturating_sub(weight);
-        here
-    });
+    let first = cx.worker.rng.weighted_index(weights.iter().map(|(_, weight)| *weight));
     let key = (0..weights.len()).find_map(|offset| {
-        let (shard, _) = weights[(first.unwrap_or(0) + offset) % weights.len()];
+        let (shard, _) = weights[(first + offset) % weights.len()];
         let rng = &mut cx.worker.rng;
         cx.data
             .with_shard(shard, |shard| Some(shard.existing_db_mut(number)?.random_key(rng, now_ms)?.to_vec()))

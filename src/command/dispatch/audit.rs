@@ -77,7 +77,11 @@ fn describe(command: &Command, args: Args<'_>, is_setting: bool) -> String {
     let shown = if is_setting { args.len() } else { AUDIT_ARGS_MAX };
     let mut key_positions = Vec::new();
     // A request whose keys cannot be found has failed.
-    let _ = keys::for_each_key(spec, args, |at, _| key_positions.extend((at < shown).then_some(at)));
+    let _ = keys::for_each_key(spec, args, |at, _| {
+        if at < shown {
+            key_positions.push(at);
+        }
+    });
     let may_be_value = |at: usize| spec.has_keys() && at > 0 && !key_positions.contains(&at);
     // The rules of a failed ACL SETUSER may include a password without its prefix.
     let has_valid_rules = is_setting && command.full_name.starts_with("acl|");

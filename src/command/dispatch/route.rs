@@ -331,14 +331,16 @@ impl TouchedSlots {
         if !spec.has_routing_args() {
             return;
         }
-        let before = (self.first, self.is_cross_slot);
+        let first = self.first;
+        let was_cross_slot = self.is_cross_slot;
         let visited = keys::for_each_routing_arg(spec, args, |at, _| {
             let slot = slot_of(&args[at]);
             self.is_cross_slot |= *self.first.get_or_insert(slot) != slot;
         });
         if visited.is_err() {
             // The command will return a syntax error.
-            (self.first, self.is_cross_slot) = before;
+            self.first = first;
+            self.is_cross_slot = was_cross_slot;
         }
     }
 }

@@ -159,7 +159,11 @@ pub fn parse_keys_and_argv(args: Args<'_>, at: usize, bad: Error) -> Result<(Arg
 }
 
 fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Result<(), Error> {
-    find_and_run(cx, args, by_digest, read_only).inspect_err(|_| monitor_refused(cx, args))
+    let result = find_and_run(cx, args, by_digest, read_only);
+    if result.is_err() {
+        monitor_refused(cx, args);
+    }
+    result
 }
 
 /// Shows MONITOR clients a script that did not start, unless it will be retried. [`ScriptRun::start`] shows the others.

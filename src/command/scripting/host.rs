@@ -308,13 +308,15 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         slots.extend(Slot::of_database(db).filter(|_| command.spec.whole_database));
         // The handler refuses malformed commands.
         let _ = keys::for_each_key(command.spec, args, |at, _| slots.push(slot_in(db, &args[at])));
-        slots.into_iter().all(|slot| {
-            let is_here = self.is_slot_accessible(slot);
-            if is_here && let Err(at) = self.entered_slots.binary_search(&slot) {
+        for slot in slots {
+            if !self.is_slot_accessible(slot) {
+                return false;
+            }
+            if let Err(at) = self.entered_slots.binary_search(&slot) {
                 self.entered_slots.insert(at, slot);
             }
-            is_here
-        })
+        }
+        true
     }
 
     /// Whether the script may use a slot's keys: this node serves the slot, or the script used it before a

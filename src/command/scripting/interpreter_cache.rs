@@ -218,10 +218,11 @@ impl ReportedMemory {
     pub fn update(&mut self, used_bytes: usize) -> Option<i64> {
         let change = used_bytes as i64 - self.bytes;
         let must_report = change.abs() >= REPORT_STEP_BYTES || used_bytes == 0 && change != 0;
-        must_report.then(|| {
-            self.bytes += change;
-            change
-        })
+        if !must_report {
+            return None;
+        }
+        self.bytes += change;
+        Some(change)
     }
 }
 

@@ -290,10 +290,13 @@ impl BlockedClients {
     /// Number of keys with blocked clients, and how many of these keys have clients that removal of the key
     /// unblocks. O(keys).
     pub fn key_counts(&self) -> (usize, usize) {
-        let is_notified = |queues: &KeyQueues| !queues[WaitKind::StreamGroup as usize].is_empty();
-        self.by_key.iter().fold((0, 0), |(all, notified), queues| {
-            (all + 1, notified + usize::from(is_notified(queues.value())))
-        })
+        let mut all = 0;
+        let mut notified = 0;
+        for queues in &self.by_key {
+            all += 1;
+            notified += usize::from(!queues.value()[WaitKind::StreamGroup as usize].is_empty());
+        }
+        (all, notified)
     }
 
     /// The wait of the client with this id, if it is blocked.

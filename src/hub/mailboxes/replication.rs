@@ -168,7 +168,9 @@ impl Replication {
         if self.is_full(node) != is_full {
             self.change_shortage(|shortage| {
                 shortage.full_nodes.retain(|other| *other != node);
-                shortage.full_nodes.extend(is_full.then_some(node));
+                if is_full {
+                    shortage.full_nodes.push(node);
+                }
             });
         }
     }

@@ -102,10 +102,11 @@ pub fn user_id(name: &str) -> u64 {
 
 /// SHA-256 in lower-case hex digits, as in Redis.
 pub fn password_hash(password: &[u8]) -> String {
-    digest(&SHA256, password).as_ref().iter().fold(String::new(), |mut text, byte| {
+    let mut text = String::new();
+    for byte in digest(&SHA256, password).as_ref() {
         let _ = write!(text, "{byte:02x}");
-        text
-    })
+    }
+    text
 }
 
 /// The proof with which a client logs in.

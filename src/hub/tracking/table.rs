@@ -304,7 +304,7 @@ impl TrackingTable {
 
     /// Removes the oldest key.
     pub fn take_oldest(&mut self) -> Option<RemovedKey> {
-        (self.oldest != NONE).then(|| self.remove(self.oldest))
+        if self.oldest == NONE { None } else { Some(self.remove(self.oldest)) }
     }
 
     /// Number of chunks. Entries stay in their chunk.

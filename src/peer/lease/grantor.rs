@@ -182,11 +182,14 @@ impl LeaseGrantor {
     /// get no further lease.
     pub async fn expire(&self, table: &Arc<SlotTable>) -> Vec<Member> {
         let checked_ns = self.clock.boot_ns();
-        let has_expired = |current: &mut Leadership| {
-            current.leases.update_table(table, checked_ns);
-            current.has_quorum(checked_ns) && current.leases.has_expired(checked_ns)
+        let has_expired = match self.leadership.lock().as_mut() {
+            Some(current) => {
+                current.leases.update_table(table, checked_ns);
+                current.has_quorum(checked_ns) && current.leases.has_expired(checked_ns)
+            }
+            None => false,
         };
-        if !self.leadership.lock().as_mut().is_some_and(has_expired) {
+        if !has_expired {
             return Vec::new();
         }
         // The runtime reads all sockets before this timer ends. So requests that arrived during a pause are

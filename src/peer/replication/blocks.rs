@@ -98,7 +98,9 @@ impl PartialUnit {
 
     /// The changes in chunks. Only the last one can be malformed.
     pub fn into_chunks(mut self) -> Vec<Bytes> {
-        self.chunks.extend((!self.rest.is_empty()).then(|| self.rest.into()));
+        if !self.rest.is_empty() {
+            self.chunks.push(self.rest.into());
+        }
         self.chunks
     }
 }

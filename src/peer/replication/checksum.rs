@@ -52,13 +52,16 @@ pub fn sampled_slots(hub: &Hub, slots: &SlotSet) -> SlotSet {
 
 /// The first slots of `left` that fit into one comparison.
 pub fn next_slots(hub: &Hub, left: &SlotSet) -> SlotSet {
+    let mut slots = SlotSet::default();
     let mut keys = 0;
-    let fits = |slot: &Slot| {
-        let before = keys;
-        keys += cost(hub, *slot);
-        before < KEYS_MAX
-    };
-    left.iter().take(SLOTS_MAX).take_while(fits).collect()
+    for slot in left.iter().take(SLOTS_MAX) {
+        slots.insert(slot);
+        keys += cost(hub, slot);
+        if keys >= KEYS_MAX {
+            break;
+        }
+    }
+    slots
 }
 
 /// The cost of a slot's checksum in keys; 0 while a command holds its shard.

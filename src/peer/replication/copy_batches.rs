@@ -45,7 +45,9 @@ impl CopyBatches {
         let failed = self.failed.map(rank);
         let is_behind = |slot: &Slot| Some(rank(*slot)) > failed;
         let behind: SlotSet = missing.iter().filter(is_behind).collect();
-        self.failed.take_if(|_| behind.is_empty());
+        if behind.is_empty() {
+            self.failed = None;
+        }
         let candidates = if behind.is_empty() { missing } else { &behind };
         self.current = match candidates.iter().find(|slot| !slot.is_hash_slot()) {
             Some(database) => SlotSet::from_iter([database]),
@@ -56,14 +58,17 @@ impl CopyBatches {
 
     /// The first of some hash slots that fit into a batch.
     fn first_that_fit(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
+        let mut batch = SlotSet::default();
         let mut bytes = 0;
-        let mut is_first = true;
-        // A larger slot is a batch of its own, so that its failure is logged at once and delays no other slot.
-        let fits = |slot: &Slot| {
-            bytes += keyspace.slot_bytes(*slot);
-            std::mem::take(&mut is_first) || bytes <= BATCH_BYTES_MAX
-        };
-        slots.iter().take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX)).take_while(fits).collect()
+        for (index, slot) in slots.iter().take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX)).enumerate() {
+            bytes += keyspace.slot_bytes(slot);
+            // A larger slot is a batch of its own, so that its failure is logged at once and delays no other slot.
+            if index > 0 && bytes > BATCH_BYTES_MAX {
+                break;
+            }
+            batch.insert(slot);
+        }
+        batch
     }
 
     /// Records the result of the current batch.

@@ -98,15 +98,16 @@ impl<'a> FirstCopy<'a> {
             let is_open = streams.open_stream(to).is_some();
             // A slot that is not served yet may have stale keys.
             let is_ready = is_open && slots.is_subset(&node.hub().cluster.router.served());
-            match is_ready.then(|| SlotExport::begin(&node.hub().keyspace, &list)).flatten() {
-                Some(export) => break export,
-                None if !is_current(node, to, &slots, &table) => {
-                    return Err(TransferError::Outdated);
-                }
-                None if node.clock().boot_ns() < deadline_ns => sleep(Duration::from_millis(RETRY_MS)).await,
-                None if is_open => return Err(TransferError::SlotsInUse),
-                None => return Err(TransferError::ReplicaBehind),
+            if is_ready && let Some(export) = SlotExport::begin(&node.hub().keyspace, &list) {
+                break export;
             }
+            if !is_current(node, to, &slots, &table) {
+                return Err(TransferError::Outdated);
+            }
+            if node.clock().boot_ns() >= deadline_ns {
+                return Err(if is_open { TransferError::SlotsInUse } else { TransferError::ReplicaBehind });
+            }
+            sleep(Duration::from_millis(RETRY_MS)).await;
         };
         let mut copy = Self {
             node,
@@ -352,7 +353,9 @@ impl<'a> FirstCopy<'a> {
                     break;
                 }
                 // Otherwise, busy clients would leave too many changes after each round.
-                pause = pause.or_else(|| Pause::begin(self.node.ownership(), &slots));
+                if pause.is_none() {
+                    pause = Pause::begin(self.node.ownership(), &slots);
+                }
                 sleep(Duration::from_millis(RETRY_MS)).await;
                 self.send_round().await?;
             }
@@ -389,7 +392,11 @@ impl<'a> FirstCopy<'a> {
     }
 
     fn check_current(&self) -> Result<(), TransferError> {
-        is_current(self.node, self.to, &self.slots, &self.table).then_some(()).ok_or(TransferError::Outdated)
+        if is_current(self.node, self.to, &self.slots, &self.table) {
+            Ok(())
+        } else {
+            Err(TransferError::Outdated)
+        }
     }
 }
 

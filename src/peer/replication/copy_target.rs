@@ -94,7 +94,9 @@ impl IncomingCopy {
                 db.list_outdated_step(number, self.position, seed, now_ms, &mut keys)
             });
             self.position = next.unwrap_or_default();
-            self.unlisted.pop_if(|_| next.is_none());
+            if next.is_none() {
+                self.unlisted.pop();
+            }
             if step % LIST_STEPS_PER_TURN == 0 {
                 yield_to_others().await;
             }
@@ -113,12 +115,13 @@ impl IncomingCopy {
         while !rest.is_empty() {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
-            let done =
-                self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()).map_err(|error| {
+            match self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {
+                Ok(done) => rest = &rest[done.min(rest.len())..],
+                Err(error) => {
                     self.ownership.discard_copies(&self.slots);
-                    RequestRefused(error.to_string())
-                })?;
-            rest = &rest[done.min(rest.len())..];
+                    return Err(RequestRefused(error.to_string()));
+                }
+            }
             yield_to_others().await;
         }
         self.messages += 1;

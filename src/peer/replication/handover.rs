@@ -198,6 +198,6 @@ impl HandOver<'_> {
             }
         }
         let has_arrived = self.slots.is_subset(&ownership.table().owned_slots(self.to.id));
-        has_arrived.then_some(()).ok_or(TransferError::Outdated)
+        if has_arrived { Ok(()) } else { Err(TransferError::Outdated) }
     }
 }

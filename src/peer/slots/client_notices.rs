@@ -44,9 +44,7 @@ impl SlotLossNotifier {
     /// Notifies the clients of lost slots. No command may run in these slots any more.
     pub fn notify_lost(&self, slots: &SlotSet) {
         let mut pending = self.slots.lock();
-        for slot in slots.iter() {
-            pending.lost.insert(slot);
-        }
+        pending.lost = pending.lost.union(slots);
         drop(pending);
         self.wake.notify_one();
     }
@@ -54,9 +52,7 @@ impl SlotLossNotifier {
     /// Makes blocked clients retry: a push just before the pause of these slots may not have reached them.
     pub fn notify_resumed(&self, slots: &SlotSet) {
         let mut pending = self.slots.lock();
-        for slot in slots.iter() {
-            pending.resumed.insert(slot);
-        }
+        pending.resumed = pending.resumed.union(slots);
         drop(pending);
         self.wake.notify_one();
     }

@@ -249,8 +249,7 @@ impl SlotOwnership {
             std::mem::take(&mut state.withheld).without(&view.table.owned_slots(self.process.id));
         state.copies.given_back = state.copies.given_back.union(&given_back);
         // A table that lists an earlier process of this node gives it nothing to serve, unless it has that one's snapshot.
-        let is_listed = view.table.member(self.process.id).is_some_and(|own| own.process() == self.process);
-        let has_keys = is_listed || state.predecessor.is_some();
+        let has_keys = view.table.lists(self.process) || state.predecessor.is_some();
         let may_serve = |member: &Member| member.is_present() || member.is_awaited();
         for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
@@ -376,13 +375,10 @@ impl SlotOwnership {
     /// not served here.
     pub fn pause(&self, slots: &SlotSet) -> bool {
         let mut state = self.state.lock();
-        let served = self.hub.cluster.router.served();
-        if !slots.iter().all(|slot| served.contains(slot)) {
+        if !slots.is_subset(&self.hub.cluster.router.served()) {
             return false;
         }
-        for slot in slots.iter() {
-            state.paused.insert(slot);
-        }
+        state.paused = state.paused.union(slots);
         self.hub.cluster.router.set_has_paused_slots(true);
         self.stop_serving(slots);
         self.suspend_eviction(slots, true);
@@ -392,18 +388,14 @@ impl SlotOwnership {
     /// Records that all in-sync members have every write of paused slots, so that none is lost with the slots.
     pub fn note_replicated(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        for slot in slots.iter() {
-            state.replicated.insert(slot);
-        }
+        state.replicated = state.replicated.union(slots);
     }
 
     /// Ends the pause of slots. This node serves those that it still owns.
     pub fn resume(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        for slot in slots.iter() {
-            state.paused.remove(slot);
-            state.replicated.remove(slot);
-        }
+        state.paused = state.paused.without(slots);
+        state.replicated = state.replicated.without(slots);
         self.hub.cluster.router.set_has_paused_slots(!state.paused.is_empty());
         self.hub.cluster.router.serve(&self.acquire(&mut state));
         self.hub.cluster.wake_waiting_clients();

@@ -19,7 +19,7 @@ impl<'a> Pause<'a> {
         }
         let pause = Self { ownership, slots, began_ns: ownership.hub.clock.mono_ns() };
         // A script may have begun before the slots were withdrawn.
-        Some(pause).filter(|_| !ownership.has_running_script(slots))
+        if ownership.has_running_script(slots) { None } else { Some(pause) }
     }
 }
 

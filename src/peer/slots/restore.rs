@@ -97,8 +97,8 @@ impl SlotOwnership {
         self.hub.replication.note_writes(|slot| unreplicated.contains(slot));
         // The loaded keys may need a little more memory than before, which must not cost any of them.
         keyspace.set_rebalanced(true);
-        let [complete, outdated] =
-            [&saved.complete, &saved.outdated].map(|slots| SlotSet::from_ranges(slots).intersection(&others));
+        let complete = SlotSet::from_ranges(&saved.complete).intersection(&others);
+        let outdated = SlotSet::from_ranges(&saved.outdated).intersection(&others);
         let copies = complete.union(&outdated);
         for slot in copies.iter() {
             keyspace.follow_slot(slot, true);
@@ -119,8 +119,8 @@ impl SlotOwnership {
     /// still in sync stay until their primary removes or compares them.
     pub(super) fn end_restore(&self, state: &mut OwnershipState) {
         let table = Arc::clone(&state.view.table);
-        let is_listed = table.member(self.process.id).is_some_and(|own| own.process() == self.process);
-        if state.predecessor.take_if(|_| is_listed).is_some() {
+        if state.predecessor.is_some() && table.lists(self.process) {
+            state.predecessor = None;
             let ended = state.copies.followed.without(&table.in_sync_slots(self.process.id));
             self.retire(state, &ended);
         }

@@ -59,12 +59,15 @@ async fn dial(inner: &Arc<PoolState>, address: SocketAddr) -> io::Result<Link> {
         into_link(inner, session, connection.peer.node_id)
     };
     let dialed = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), dialing).await;
-    dialed.unwrap_or(Err(PeerError::HandshakeTimeout.into())).map_err(|end| {
-        if let DisconnectReason::PeerError(error) = end {
-            inner.peer_errors.record(error, address);
-        }
-        io::Error::other(end.to_string())
-    })
+    let end = match dialed {
+        Ok(Ok(link)) => return Ok(link),
+        Ok(Err(end)) => end,
+        Err(_) => DisconnectReason::from(PeerError::HandshakeTimeout),
+    };
+    if let DisconnectReason::PeerError(error) = end {
+        inner.peer_errors.record(error, address);
+    }
+    Err(io::Error::other(end.to_string()))
 }
 
 /// Prepares a connection with `node` for a worker.

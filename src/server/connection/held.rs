@@ -79,12 +79,13 @@ pub(super) fn held_bytes(
     } else {
         replies.release(&worker.hub.replication, client, || worker.is_leased())
     };
-    let start = start.inspect_err(|_| {
+    let Ok(start) = start else {
         info!(
             "closing {}: the node lost its slots or its lease before the replicas had a write",
             client.peer
         );
-    })?;
+        return Err(UnknownOutcome);
+    };
     if start.is_none() {
         *held = None;
     }

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use crate::gateway::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
 use larder_base::limits::{GATEWAY_REPLY_GUESS_BYTES, GATEWAY_REPLY_RESET_BYTES};
@@ -111,6 +112,14 @@ impl UpstreamCall {
             self.notifier.buffered_bytes.set(self.notifier.buffered_bytes.get() - reply.len());
         }
         outcome
+    }
+
+    /// Waits for the result. The notifier of the call must wake the present task.
+    pub fn outcome(&self) -> impl Future<Output = CallOutcome> {
+        poll_fn(move |_| match self.take() {
+            CallOutcome::Pending => Poll::Pending,
+            outcome => Poll::Ready(outcome),
+        })
     }
 
     /// Takes the reply, unless the request has failed or was refused.

@@ -20,8 +20,7 @@ use crate::gateway::link::connect;
 use larder_base::limits::{
     GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_TICK_MS,
 };
-use larder_base::num::parse_u64;
-use larder_command::cluster::gateway::read_bulk;
+use larder_command::cluster::gateway::{read_bulk, read_integer};
 use larder_hub::Hub;
 use larder_hub::tracking::SlotLoss;
 use larder_hub::tracking::other_nodes::FeedKind;
@@ -207,8 +206,8 @@ impl Feed {
 
     /// Handles a reply to the handshake. After the last one, the feed is open.
     async fn receive_reply(&mut self, reply: &[u8]) {
-        if let Some(id) = reply.strip_prefix(b":").and_then(|id| parse_u64(id.strip_suffix(b"\r\n")?)) {
-            self.client_id = id;
+        if let Some(id) = read_integer(reply) {
+            self.client_id = id.cast_unsigned();
         }
         self.missing_replies -= 1;
         if self.missing_replies == 0 {

@@ -19,6 +19,7 @@ use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
+use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 
 /// Approximate size of the message that precedes a part whose keys are cached.
@@ -33,6 +34,13 @@ pub enum PartState {
     Deferred,
     Sent(Rc<UpstreamCall>),
     Done(PartReply),
+}
+
+impl PartState {
+    /// The state of a part whose reply is this error.
+    pub fn failed(error: &Error) -> Self {
+        Self::Done(PartReply::short(format!("-{error}\r\n")))
+    }
 }
 
 /// One or more requests to one node.
@@ -106,7 +114,7 @@ impl RequestPart {
             upstream.set_user(user);
         }
         upstream.set_client(self.client);
-        let feed = self.is_cached.then(|| hub.tracking.feeds.id_for_read(upstream.address())).flatten();
+        let feed = if self.is_cached { hub.tracking.feeds.id_for_read(upstream.address()) } else { None };
         let call = match feed {
             None => upstream.send(notifier, &self.bytes, self.requests),
             Some(id) => {

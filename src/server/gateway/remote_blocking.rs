@@ -11,18 +11,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::gateway::account::PartReply;
 use crate::gateway::call::{ReplyNotifier, UpstreamCall};
 use crate::gateway::context::GatewayContext;
 use crate::gateway::link::Caller;
 use crate::gateway::pending::{PartState, PendingRequest};
 use crate::gateway::pool::UpstreamPool;
 use crate::gateway::upstream::{Purpose, Upstream, UpstreamKey};
-use larder_base::num::parse_u64;
 use larder_base::slot::Slot;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
-use larder_command::cluster::gateway::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
+use larder_command::cluster::gateway::{
+    CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unblock_request,
+};
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
@@ -69,7 +69,7 @@ impl DedicatedUpstream {
         if self.client_id.is_none()
             && let Some(reply) = self.id_request.take_reply()
         {
-            self.client_id = reply.strip_prefix(b":").and_then(|key| parse_u64(key.strip_suffix(b"\r\n")?));
+            self.client_id = read_integer(&reply).map(i64::cast_unsigned);
         }
         self.client_id
     }
@@ -162,9 +162,9 @@ impl RemoteBlock {
             slot,
             self.command.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(now_ms)),
         );
-        let send_request =
-            |(at, request): (usize, Vec<u8>)| (at, dedicated.upstream.send(notifier, &request.into(), 1));
-        self.last_id_requests = self.command.last_id_requests().into_iter().map(send_request).collect();
+        for (at, request) in self.command.last_id_requests() {
+            self.last_id_requests.push((at, dedicated.upstream.send(notifier, &request.into(), 1)));
+        }
         dedicated.upstream.send(notifier, &self.command.request(now_ms).into(), 1)
     }
 
@@ -185,7 +185,7 @@ impl RemoteBlock {
 
     /// The final state of the request if the user has lost the permission. The command must not be sent again then.
     pub fn denied_state(&self) -> Option<PartState> {
-        self.denial.as_ref().map(|error| PartState::Done(PartReply::short(format!("-{error}\r\n"))))
+        self.denial.as_ref().map(PartState::failed)
     }
 
     /// Replaces the reply of a finished request by NOPERM, if the user has lost the permission during the wait. An element

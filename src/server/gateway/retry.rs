@@ -69,7 +69,11 @@ impl RetryPolicy<'_> {
         }
         if self.has_rounds {
             // The next round asks the owner that the slots have by then.
-            return if part.tried_ms == 0 { PartState::Unsent } else { failure(&Error::ClusterDown) };
+            return if part.tried_ms == 0 {
+                PartState::Unsent
+            } else {
+                PartState::failed(&Error::ClusterDown)
+            };
         }
         if part.held_since_ms == 0 {
             // A plain request is answered at once, so its time in a silent link belongs to the outage.
@@ -78,22 +82,22 @@ impl RetryPolicy<'_> {
             part.held_since_ms = if has_waited && !is_refused { part.tried_ms } else { now_ms };
         }
         if self.is_leaving && now_ms >= part.held_since_ms + LEAVING_HOLD_MS {
-            return failure(&Error::SlotNotServed);
+            return PartState::failed(&Error::SlotNotServed);
         }
         match check_hold(&worker.hub, Hold { target: part.target, since_ms: part.held_since_ms }, now_ms) {
             Ok(()) => PartState::Unsent,
-            Err(error) => failure(&error),
+            Err(error) => PartState::failed(&error),
         }
     }
 }
 
-fn failure(error: &Error) -> PartState {
-    PartState::Done(PartReply::short(format!("-{error}\r\n")))
-}
-
 /// As [`Hold::check`], and counts the error.
 pub fn check_hold(hub: &Hub, hold: Hold, now_ms: u64) -> Result<(), Error> {
-    hold.check(hub, now_ms).inspect_err(|_| increment(&hub.cluster.gateway.errors))
+    let checked = hold.check(hub, now_ms);
+    if checked.is_err() {
+        increment(&hub.cluster.gateway.errors);
+    }
+    checked
 }
 
 /// Continues a request to all nodes without those that have failed or left while it was held.

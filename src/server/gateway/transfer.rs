@@ -146,8 +146,10 @@ impl TransferRun<'_> {
                 self.turn = self.pool.transfer_bytes.acquire_many(bytes as u32).await.ok();
             }
         }
-        let [watch, dump, expires_at] =
-            self.transfer.read_requests().map(|request| source.send(&self.notifier, &request.into(), 1));
+        let [watch, dump, expires_at] = self.transfer.read_requests();
+        let watch = source.send(&self.notifier, &watch.into(), 1);
+        let dump = source.send(&self.notifier, &dump.into(), 1);
+        let expires_at = source.send(&self.notifier, &expires_at.into(), 1);
         read_result(&watch).await?;
         let payload = read_result(&dump).await?;
         let expires_at = read_result(&expires_at).await?;
@@ -230,11 +232,7 @@ async fn read_result(call: &UpstreamCall) -> Result<PartReply, StepError> {
 
 /// Waits for the reply to a step.
 async fn result(call: &UpstreamCall) -> Result<PartReply, StepError> {
-    let outcome = poll_fn(|_| match call.take() {
-        CallOutcome::Pending => Poll::Pending,
-        outcome => Poll::Ready(outcome),
-    });
-    match outcome.await {
+    match call.outcome().await {
         CallOutcome::Reply(reply) if reply.starts_with(b"-") => Err(StepError::Failed(reply.to_vec())),
         CallOutcome::Reply(reply) => Ok(reply),
         CallOutcome::Lost => Err(StepError::Lost),

@@ -476,16 +476,16 @@ impl Upstream {
 
     /// Fails all pending requests, depending on whether they were sent.
     fn fail_pending(&self) {
-        let (in_flight, sent) = {
-            let mut state = self.state.borrow_mut();
-            if state.closed {
-                return;
-            }
-            state.closed = true;
-            state.last_used_ns = self.hub.clock.mono_ns();
-            state.output = Output::default();
-            (std::mem::take(&mut state.in_flight), state.written_bytes)
-        };
+        let mut state = self.state.borrow_mut();
+        if state.closed {
+            return;
+        }
+        state.closed = true;
+        state.last_used_ns = self.hub.clock.mono_ns();
+        state.output = Output::default();
+        let in_flight = std::mem::take(&mut state.in_flight);
+        let sent = state.written_bytes;
+        drop(state);
         self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
         for InFlight { call, start, .. } in in_flight {
             let Some(call) = call else { continue };

@@ -122,13 +122,8 @@ impl MergeRule {
                 let counts: Option<Vec<i64>> =
                     parts.iter().step_by(2).map(|part| read_integer(part)).collect();
                 let counts: Vec<u64> = counts?.into_iter().map(|count| count.max(0) as u64).collect();
-                let mut pick = rng.below(counts.iter().sum());
-                let chosen = counts.iter().position(|&count| {
-                    let here = pick < count;
-                    pick = pick.saturating_sub(count);
-                    here
-                });
-                reply.relay(parts.get(2 * chosen.unwrap_or(0) + 1)?);
+                let chosen = rng.weighted_index(counts.iter().copied());
+                reply.relay(parts.get(2 * chosen + 1)?);
             }
         }
         Some(())

@@ -34,7 +34,9 @@ impl<'a> SourceValue<'a> {
     pub fn parse(payload: &'a [u8], expires_at: &[u8]) -> Option<Self> {
         let expires_at_ms = parse_i64(expires_at.strip_prefix(b":")?.strip_suffix(b"\r\n")?)?;
         // -1 means no expiration, and -2 that the key has expired since.
-        (expires_at_ms != -2).then_some(())?;
+        if expires_at_ms == -2 {
+            return None;
+        }
         Some(Self { payload: read_bulk(payload)?, expires_at_ms: expires_at_ms.max(0) })
     }
 

@@ -293,7 +293,11 @@ fn bitfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         None => read_all(cx, &key, &operations),
         Some(length) => {
             let mark = cx.reply.mark();
-            run_all(cx, &key, &operations, length).inspect_err(|_| cx.reply.truncate_to(mark))
+            let result = run_all(cx, &key, &operations, length);
+            if result.is_err() {
+                cx.reply.truncate_to(mark);
+            }
+            result
         }
     }
 }

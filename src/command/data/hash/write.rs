@@ -142,10 +142,10 @@ fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
-        let removed = args.from_index(2).iter().filter_map(|field| hash.remove(field, now_ms));
         let mut removed_total = 0u64;
         let mut visible = 0u64;
-        for was_visible in removed {
+        for field in args.from_index(2).iter() {
+            let Some(was_visible) = hash.remove(field, now_ms) else { continue };
             removed_total += 1;
             visible += u64::from(was_visible);
         }

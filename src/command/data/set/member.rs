@@ -126,7 +126,10 @@ fn sadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let members = args.from_index(2);
     let edited = cx.edit::<Set, _>(&key, CreateMissing::Yes, |set, thresholds| {
         set.prepare_for(members.len(), &members[0], thresholds);
-        let added = members.iter().filter(|member| set.add(member, thresholds)).count();
+        let mut added = 0;
+        for member in members.iter() {
+            added += usize::from(set.add(member, thresholds));
+        }
         EditOutcome::changed_if(added > 0, added)
     })?;
     let added = edited.map_or(0, |(added, _)| added);
@@ -141,7 +144,10 @@ fn sadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn srem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let edited = cx.edit::<Set, _>(&key, CreateMissing::No, |set, _| {
-        let removed = args.from_index(2).iter().filter(|member| set.remove(member)).count();
+        let mut removed = 0;
+        for member in args.from_index(2).iter() {
+            removed += usize::from(set.remove(member));
+        }
         EditOutcome::changed_if(removed > 0, removed)
     })?;
     let (removed, key_outcome) = edited.unwrap_or((0, KeyOutcome::Untouched));

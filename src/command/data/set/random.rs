@@ -57,8 +57,11 @@ fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     let key = cx.data.key(&args[1]);
     let mark = cx.reply.mark();
-    let popped = pop(cx, &key, count).inspect_err(|_| cx.reply.truncate_to(mark))?;
-    let Some((popped, key_outcome)) = popped else {
+    let popped = pop(cx, &key, count);
+    if popped.is_err() {
+        cx.reply.truncate_to(mark);
+    }
+    let Some((popped, key_outcome)) = popped? else {
         match count {
             None => cx.reply.null(),
             Some(_) => cx.reply.set(0),

@@ -207,8 +207,11 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
-    store_by_rule(cx, &key, found, &args[2], expiry, &options, fill)
-        .inspect_err(|_| cx.reply.truncate_to(mark))
+    let stored = store_by_rule(cx, &key, found, &args[2], expiry, &options, fill);
+    if stored.is_err() {
+        cx.reply.truncate_to(mark);
+    }
+    stored
 }
 
 /// The attributes of a write that its options do not name.
@@ -340,7 +343,11 @@ fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = get_string(cx, &key)?;
     let mark = cx.reply.mark();
     write_value(cx.reply, cx.data.db(&key), found);
-    store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear).inspect_err(|_| cx.reply.truncate_to(mark))
+    let stored = store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear);
+    if stored.is_err() {
+        cx.reply.truncate_to(mark);
+    }
+    stored
 }
 
 fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -353,15 +353,12 @@ fn inter(
         return;
     };
     first.members.visit(|member, score| {
-        let start = Some(nan_to_zero(first.weight * score));
-        let joined = others.iter().try_fold(start, |joined, other| {
-            let score = other.members.score(member)?;
-            Some(joined.map(|joined| aggregate.combine(joined, other.weight * score)))
-        });
-        match joined.flatten() {
-            Some(score) => visit(member, score),
-            None => true,
+        let mut joined = nan_to_zero(first.weight * score);
+        for other in others {
+            let Some(score) = other.members.score(member) else { return true };
+            joined = aggregate.combine(joined, other.weight * score);
         }
+        visit(member, joined)
     });
 }
 

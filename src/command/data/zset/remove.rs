@@ -76,7 +76,13 @@ pub const COMMANDS: &[Spec] = &[
 ];
 
 fn zrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    remove(cx, &args[1], "zrem", |set| args.from_index(2).iter().filter(|member| set.remove(member)).count())
+    remove(cx, &args[1], "zrem", |set| {
+        let mut removed = 0;
+        for member in args.from_index(2).iter() {
+            removed += usize::from(set.remove(member));
+        }
+        removed
+    })
 }
 
 fn zremrangebyrank(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

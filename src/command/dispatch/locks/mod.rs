@@ -183,8 +183,11 @@ pub fn unlock(cx: &mut Cx<'_>) {
 #[inline(never)]
 fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
     let changes = if cx.data.event_classes != 0 { cx.data.take_events() } else { Vec::new() };
-    let events =
-        (!changes.is_empty()).then(|| cx.hub.keyspace_events.queue(cx.data.locked_shards(), changes));
+    let events = if changes.is_empty() {
+        None
+    } else {
+        Some(cx.hub.keyspace_events.queue(cx.data.locked_shards(), changes))
+    };
     if cx.hub.clients.blocked.any() {
         cx.data.take_ready_keys(&mut cx.worker.ready_keys);
     }

@@ -49,7 +49,10 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, read_only: bool) -> Result<(), Error> {
         let loaded = cache.find(cx, &args[1])?;
         run_loaded(cx, args, cache, &loaded, read_only)
     });
-    result.inspect_err(|_| monitor_refused(cx, args))
+    if result.is_err() {
+        monitor_refused(cx, args);
+    }
+    result
 }
 
 fn run_loaded(

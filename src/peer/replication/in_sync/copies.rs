@@ -23,8 +23,10 @@ impl InSyncSets {
         }
         let hub = self.node.hub();
         let streams = self.node.streams();
-        let copying = self.replicas.values().map(|replica| replica.batches.current());
-        let mut free = copying.fold(hub.cluster.router.served(), |free, copying| free.without(copying));
+        let mut free = hub.cluster.router.served();
+        for replica in self.replicas.values() {
+            free = free.without(replica.batches.current());
+        }
         for (&process, replica) in &mut self.replicas {
             if self.copies.len() >= COPIES_MAX || replica.is_stalled {
                 continue;

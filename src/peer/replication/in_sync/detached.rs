@@ -117,7 +117,8 @@ impl InSyncSets {
             replica.missed = replica.missed.union(&replica.detached.intersection(&hub.replication.missed()));
             replica.suspend(streams, process, &replica.ending_slots());
             if replica.comparing.is_none() && !replica.resumed.is_empty() && !replica.is_stalled {
-                let slots = replica.comparing.insert(next_slots(hub, &replica.resumed)).clone();
+                let slots = next_slots(hub, &replica.resumed);
+                replica.comparing = Some(slots.clone());
                 let repair = Repair::new(Arc::clone(&self.node), process, slots);
                 let comparing = async move { (process, compare_slots(repair).await) };
                 self.comparisons.spawn_on(comparing, self.node.threads().sending(process.id));
@@ -132,8 +133,9 @@ impl InSyncSets {
         let slots = replica.comparing.take().unwrap_or_default();
         if unrepaired.is_none() {
             // A member that is down may have a snapshot, and its absence may not be recorded yet.
-            replica.failed_comparisons +=
-                u32::from(!replica.is_stalled && streams.open_stream(process).is_some());
+            if !replica.is_stalled && streams.open_stream(process).is_some() {
+                replica.failed_comparisons += 1;
+            }
             if replica.failed_comparisons < FAILED_COMPARISONS_MAX {
                 return;
             }
@@ -157,18 +159,26 @@ impl InSyncSets {
             replica.missed = replica.missed.union(&replica.detached.intersection(missed));
             let slots =
                 replica.detached.intersection(&replica.ending_slots()).without(&withheld.without(missed));
-            let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
-            let change =
-                ReplicaChange { replica, replica_incarnation, joins: false, slots: slots.to_ranges() };
-            changes.extend(Some(change).filter(|_| !slots.is_empty()));
+            if !slots.is_empty() {
+                let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
+                changes.push(ReplicaChange {
+                    replica,
+                    replica_incarnation,
+                    joins: false,
+                    slots: slots.to_ranges(),
+                });
+            }
         }
         changes
     }
 
     /// The slots in which a present member has a detached copy.
     pub(super) fn slots_to_compare(&self) -> SlotSet {
-        let replicas = self.table.present().filter_map(|member| self.replicas.get(&member.process()));
-        replicas.fold(SlotSet::default(), |slots, replica| slots.union(&replica.detached))
+        let mut slots = SlotSet::default();
+        for replica in self.table.present().filter_map(|member| self.replicas.get(&member.process())) {
+            slots = slots.union(&replica.detached);
+        }
+        slots
     }
 }
 

@@ -217,8 +217,7 @@ impl InSyncSets {
         for (process, replica) in &mut self.replicas {
             let member = table.current_member(process.id, process.incarnation);
             let own = member.map(|_| owned.clone()).unwrap_or_default();
-            let is_listed = table.member(process.id).is_some_and(|member| member.process() == *process);
-            let listed = if is_listed {
+            let listed = if table.lists(*process) {
                 table.in_sync_slots(process.id).intersection(&owned)
             } else {
                 SlotSet::default()
@@ -256,7 +255,8 @@ impl InSyncSets {
             plan.group_by_primary();
         }
         for replica in self.replicas.values_mut() {
-            (replica.joins, replica.leaves) = Default::default();
+            replica.joins = SlotSet::default();
+            replica.leaves = SlotSet::default();
         }
         for change in plan.changes(self.node.id()) {
             let replica = self.replicas.entry(change.process()).or_default();
@@ -270,9 +270,12 @@ impl InSyncSets {
         let now_ns = self.node.clock().mono_ns();
         let avoided = self.out_of_memory.len();
         self.out_of_memory.retain(|_, until_ns| now_ns < *until_ns);
-        self.planned.take_if(|_| self.out_of_memory.len() < avoided);
-        let planned = self.planned.take().unwrap_or_else(|| self.plan());
-        self.node.ownership().set_planned_copies(&self.table, self.planned.insert(planned));
+        if self.planned.is_none() || self.out_of_memory.len() < avoided {
+            self.planned = Some(self.plan());
+        }
+        if let Some(planned) = &self.planned {
+            self.node.ownership().set_planned_copies(&self.table, planned);
+        }
         self.update_streams();
         for (process, replica) in &mut self.replicas {
             self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));

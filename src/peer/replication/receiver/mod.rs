@@ -352,7 +352,7 @@ impl ReplicaReceiver {
         }
         copies.present = self.ownership.copies_of(from);
         let needed = copies.promised.intersection(&self.ownership.table().owned_slots(from));
-        needed.is_subset(&copies.present.complete).then_some(()).ok_or(None)
+        if needed.is_subset(&copies.present.complete) { Ok(()) } else { Err(None) }
     }
 
     /// Queues [`RpcRequest::Blocks`] for the task of its stream.
@@ -369,11 +369,13 @@ impl ReplicaReceiver {
         let mut queue = primary.queue.lock();
         let open = queue.as_ref().filter(|queue| queue.stream == stream).ok_or(PeerError::OldStream)?;
         let room = Arc::clone(&open.room).try_acquire_many_owned(payload.len() as u32);
-        let is_queued = room.is_ok_and(|room| {
-            open.messages
-                .try_send(QueuedBlocks { sequence, sent_ms, known_missing, payload, _room: room })
-                .is_ok()
-        });
+        let is_queued = match room {
+            Ok(room) => {
+                let blocks = QueuedBlocks { sequence, sent_ms, known_missing, payload, _room: room };
+                open.messages.try_send(blocks).is_ok()
+            }
+            Err(_) => false,
+        };
         if !is_queued {
             // The task answers after it has applied the earlier messages.
             *queue = None;

@@ -168,8 +168,9 @@ impl Applier {
         let hub = Arc::clone(&self.hub);
         let mut moved = std::mem::take(import);
         let records = records.clone();
-        let result;
-        (result, *import) = run_blocking(move || (moved.apply(&hub.keyspace, &records, now_ms), moved)).await;
+        let (result, returned) =
+            run_blocking(move || (moved.apply(&hub.keyspace, &records, now_ms), moved)).await;
+        *import = returned;
         result
     }
 }

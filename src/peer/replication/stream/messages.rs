@@ -126,7 +126,9 @@ impl Stream {
         } else {
             payload.truncate(start - PART_HEAD_BYTES);
         }
-        ends.extend(ends_unit.then_some((shard as u8, number)));
+        if ends_unit {
+            ends.push((shard as u8, number));
+        }
     }
 
     /// Records that the replica has applied the first `messages` messages of this stream.

@@ -62,7 +62,10 @@ impl ReplicaStreams {
             // The process may have left the slot table and returned since, and its new stream holds nothing.
             let is_held = slots.iter().all(|slot| stream.is_held(shard_map.shard_of(slot)));
             wake.notify_one();
-            let has_joined = is_held.then(|| stream.join(slots))?;
+            if !is_held {
+                return None;
+            }
+            let has_joined = stream.join(slots);
             if has_joined && !(stream.is_open && number == Some(stream.number)) {
                 // The next stream shows whether the replica still has the copy.
                 stream.close();

@@ -133,8 +133,11 @@ impl ReplicaStreams {
     pub fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
         let keyspace = &self.hub.keyspace;
         let shards = keyspace.shard_map().shards_of(slots.iter());
-        let position = |shard| shards.contains(shard).then(|| keyspace.lock(shard).log_position()).flatten();
-        (0..keyspace.shards()).map(|shard: usize| position(shard).unwrap_or(0)).collect()
+        let mut positions = vec![0; keyspace.shards()];
+        for shard in shards {
+            positions[shard] = keyspace.lock(shard).log_position().unwrap_or(0);
+        }
+        positions
     }
 
     /// Sets the slots for which replies wait for replicas. Their changes are logged at least as long, because a
@@ -149,7 +152,10 @@ impl ReplicaStreams {
     pub(super) fn end_unused_logs(&self, state: &mut StreamsState) {
         let StreamsState { streams, joining, logged, awaited, .. } = state;
         let used = streams.values().map(|(stream, _)| &stream.slots).chain(joining.values());
-        let unused = used.fold(logged.without(awaited), |unused, used| unused.without(used));
+        let mut unused = logged.without(awaited);
+        for slots in used {
+            unused = unused.without(slots);
+        }
         for (shard, numbers) in self.by_shard(&unused) {
             self.hub.keyspace.lock(shard).unlog_slots(&numbers);
         }

@@ -209,7 +209,10 @@ impl<T: ImportTarget> Copier<T> {
         }
         let dbs = destination.into_iter().chain([db]);
         let copied: Vec<u64> = dbs.filter(|db| self.target_db(*db).is_some()).collect();
-        for key in keys.iter().filter(|_| !copied.is_empty()) {
+        if copied.is_empty() {
+            return;
+        }
+        for key in keys {
             self.add_by_value(key);
             self.stale.extend(copied.iter().map(|db| (*db, Box::from(*key))));
         }

@@ -84,18 +84,19 @@ impl ImportTarget for LocalTarget<'_> {
     }
 
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
-        let mut run = |request: &Request| {
+        let mut replies = Vec::new();
+        for request in requests {
             // After REPLICAOF NO ONE, clients write the same keys.
             if self.link.progress.is_cancelled.load(Ordering::Acquire) {
                 bail!("the replication was cancelled");
             }
-            let replies = request
-                .commands
-                .iter()
-                .map(|command| self.client.run(request.db as usize, command.as_args()));
-            Ok(decode_reply(&replies.fold(Vec::new(), |_, reply| reply)).unwrap_or(OwnedFrame::Null))
-        };
-        requests.iter().map(&mut run).collect()
+            let mut last = Vec::new();
+            for command in &request.commands {
+                last = self.client.run(request.db as usize, command.as_args());
+            }
+            replies.push(decode_reply(&last).unwrap_or(OwnedFrame::Null));
+        }
+        Ok(replies)
     }
 
     fn evicted_keys(&mut self) -> u64 {

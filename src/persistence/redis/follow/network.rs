@@ -67,11 +67,25 @@ impl NetworkTarget {
         node: usize,
         with: impl FnOnce(&mut ServerConnection, &mut u64) -> anyhow::Result<R>,
     ) -> anyhow::Result<R> {
-        let open = self.links[node].take().map_or_else(|| self.connect(node).map(|link| (link, 0)), Ok);
-        let result = open.and_then(|(mut link, mut db)| {
-            with(&mut link, &mut db).inspect(|_| self.links[node] = Some((link, db)))
-        });
-        result.inspect_err(|_| self.note_expiry(node))
+        let result = self.use_link(node, with);
+        if result.is_err() {
+            self.note_expiry(node);
+        }
+        result
+    }
+
+    fn use_link<R>(
+        &mut self,
+        node: usize,
+        with: impl FnOnce(&mut ServerConnection, &mut u64) -> anyhow::Result<R>,
+    ) -> anyhow::Result<R> {
+        let (mut link, mut db) = match self.links[node].take() {
+            Some(open) => open,
+            None => (self.connect(node)?, 0),
+        };
+        let result = with(&mut link, &mut db)?;
+        self.links[node] = Some((link, db));
+        Ok(result)
     }
 
     fn connect(&mut self, node: usize) -> anyhow::Result<ServerConnection> {
@@ -208,7 +222,15 @@ fn exchange(
         counts.push(usize::from(is_other_db) + request.commands.len());
     }
     link.send(&pipeline)?;
-    counts.into_iter().map(|count| (0..count).try_fold(OwnedFrame::Null, |_, _| link.reply())).collect()
+    let mut replies = Vec::new();
+    for count in counts {
+        let mut last = OwnedFrame::Null;
+        for _ in 0..count {
+            last = link.reply()?;
+        }
+        replies.push(last);
+    }
+    Ok(replies)
 }
 
 fn temporary_error(reply: &OwnedFrame) -> Option<&str> {

@@ -158,7 +158,7 @@ impl Detour {
             if let PartState::Sent(call) = &self.read.state {
                 outcome = tokio::select! {
                     biased;
-                    outcome = outcome_of(call) => outcome,
+                    outcome = call.outcome() => outcome,
                     outcome = self.ask_replicas_during_silence(&upstream) => return outcome,
                 };
             }
@@ -234,7 +234,7 @@ impl Detour {
             return None;
         }
         let call = upstream.send(&self.notifier, &self.read.bytes, 1);
-        let mut outcome = pin!(outcome_of(&call));
+        let mut outcome = pin!(call.outcome());
         loop {
             match timeout(CHECK, &mut outcome).await {
                 Ok(CallOutcome::Reply(reply)) => return Some(reply),
@@ -263,12 +263,4 @@ impl Detour {
         }
         None
     }
-}
-
-/// Waits for the result of a call whose notifier wakes this task.
-fn outcome_of(call: &UpstreamCall) -> impl Future<Output = CallOutcome> {
-    poll_fn(move |_| match call.take() {
-        CallOutcome::Pending => Poll::Pending,
-        outcome => Poll::Ready(outcome),
-    })
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::Pipeline;
-use crate::gateway::account::PartReply;
 use crate::gateway::context::GatewayContext;
 use crate::gateway::pending::{PartState, RequestKind, RequestPart};
 use crate::gateway::remote_blocking::{RemoteBlock, RemoteWaiter};
@@ -94,7 +93,7 @@ impl Pipeline {
             unblock_error.or_else(|| front.parts.iter().find_map(|part| denial(context, part)))
         {
             for part in &mut front.parts {
-                part.state = PartState::Done(PartReply::short(format!("-{error}\r\n")));
+                part.state = PartState::failed(&error);
             }
             return false;
         }

@@ -457,9 +457,10 @@ impl Pipeline {
     /// Moves the messages for the client behind the last pending request. So an invalidation never overtakes the
     /// reply with the old value. Returns false if the client is blocked on another node, which may last forever.
     pub fn defer_messages(&mut self, client: &Client) -> bool {
-        let Some(last) = self.pending.back_mut().filter(|_| self.remote_block.is_none()) else {
+        if self.is_blocked() {
             return false;
-        };
+        }
+        let Some(last) = self.pending.back_mut() else { return false };
         let before = last.deferred_output.pending_bytes();
         client.drain_outbox(|message| last.deferred_output.raw_shared(message));
         let added_bytes = last.deferred_output.pending_bytes() - before;
@@ -593,8 +594,9 @@ impl Pipeline {
             done.write_reply(&mut context.worker.state.rng, out);
             self.stalled = self.barrier;
         }
-        if let (Some(remote_block), Some(dedicated), false) =
-            (&mut self.remote_block, &mut self.dedicated, self.pending.is_empty())
+        if let Some(remote_block) = &mut self.remote_block
+            && let Some(dedicated) = &mut self.dedicated
+            && !self.pending.is_empty()
             && remote_block.forward_unblock(dedicated, context.upstreams, &self.notifier, fired)
         {
             self.schedule_retry();

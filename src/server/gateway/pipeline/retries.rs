@@ -72,7 +72,9 @@ impl Pipeline {
                         }
                         self.record_failure(request.kind, part, &outcome, now_ms);
                         let state = policy.decide(context.worker, part, outcome);
-                        if let (PartState::Done(_), Some(slot)) = (&state, part.slot()) {
+                        if matches!(state, PartState::Done(_))
+                            && let Some(slot) = part.slot()
+                        {
                             failed_slots.insert(slot);
                         }
                         state
@@ -146,7 +148,9 @@ impl Pipeline {
                         self.schedule_retry();
                     }
                 }
-                if let (Some(slot), false) = (slot, matches!(part.state, PartState::Done(_))) {
+                if let Some(slot) = slot
+                    && !matches!(part.state, PartState::Done(_))
+                {
                     unfinished_slots.insert(slot);
                 }
             }

@@ -28,17 +28,21 @@ impl Pipeline {
         let view = self.current_view(context.worker);
         let hub = &context.worker.hub;
         let session = &mut *context.session;
-        let has_new_owner = |writes: &mut ForwardedWrites| {
+        let mut is_lost = false;
+        if let Some(writes) = &mut session.replicated_writes {
+            is_lost = writes.copies(&hub.replication, &session.client).is_none();
+        }
+        if let Some(gateway) = session.gateway_mut()
+            && let Some(writes) = &mut gateway.forwarded_writes
+        {
             writes.is_awaited = true;
             let ForwardedWrites { table_version, slots: (first, last), .. } = *writes;
             let mut ranges = view.table.ranges.iter();
-            ranges.any(|range| range.start <= last && first <= range.end && range.epoch > table_version)
-        };
-        let local = session.replicated_writes.as_mut();
-        let is_lost_here =
-            local.is_some_and(|writes| writes.copies(&hub.replication, &session.client).is_none());
-        let lost_elsewhere =
-            session.gateway_mut().and_then(|gateway| gateway.forwarded_writes.take_if(has_new_owner));
-        lost_elsewhere.is_some() || is_lost_here
+            if ranges.any(|range| range.start <= last && first <= range.end && range.epoch > table_version) {
+                gateway.forwarded_writes = None;
+                is_lost = true;
+            }
+        }
+        is_lost
     }
 }

@@ -32,9 +32,10 @@ impl Pipeline {
     /// Whether the next wave must wait, because replicas lack the writes of parts that ran on this node. Other nodes
     /// wait before they reply.
     pub(super) fn wave_awaits_replicas(&mut self, context: &GatewayContext<'_>) -> bool {
-        let Some(request) = self.pending.front_mut().filter(|_| !self.later_waves.is_empty()) else {
+        if self.later_waves.is_empty() {
             return false;
-        };
+        }
+        let Some(request) = self.pending.front_mut() else { return false };
         let replication = &context.worker.hub.replication;
         for awaited in request.parts.iter_mut().filter_map(|part| part.awaited.as_deref_mut()) {
             // As a held reply, the transaction must survive an election.
