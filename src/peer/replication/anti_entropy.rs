@@ -84,6 +84,7 @@ pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
     if first.is_empty() {
         return;
     }
+    // A replica removes expired keys one lease late. A difference that lasts twice as long has another cause.
     sleep(Duration::from_nanos(2 * node.local().lease_ns())).await;
     let second = differences(node, replica, &first.keys().copied().collect()).await;
     let diverged: SlotSet =
@@ -136,6 +137,8 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
         return BTreeMap::new();
     };
     let own = checksums(node.hub(), slots, seed).await;
+    // The two nodes have computed their checksums at different times, so a write or a lost copy in between explains a
+    // difference.
     let valid = at_rest().intersection(&streams.slots(replica));
     let difference = |(slot, (own, theirs)): (Slot, (u64, u64))| {
         (valid.contains(slot) && own != theirs).then(|| (slot, own.wrapping_sub(theirs)))
@@ -245,6 +248,7 @@ impl<'a> KeySampler<'a> {
         let request = RpcRequest::KeyChecksums { slot: self.slot.number(), names: names.clone(), seed };
         let Some(RpcResponse::Checksums(theirs)) = self.call(&request).await else { return Vec::new() };
         let own = key_checksums(self.node.hub(), self.slot, &names, seed).await;
+        // The replica may have dropped its copy while it computed the checksums.
         if !self.is_in_sync() {
             return Vec::new();
         }

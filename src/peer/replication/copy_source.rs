@@ -91,6 +91,7 @@ impl<'a> FirstCopy<'a> {
         let streams = node.streams();
         let table = node.ownership().table();
         let turn = streams.copy_turn(to.id).lock_owned().await;
+        // Some slots may have joined the stream during the wait for the turn.
         let slots = slots.without(&streams.slots(to));
         let list: Vec<Slot> = slots.iter().collect();
         let deadline_ns = node.clock().boot_ns() + BEGIN_TIMEOUT_MS * 1_000_000;
@@ -135,10 +136,13 @@ impl<'a> FirstCopy<'a> {
     /// # Errors
     /// A message failed, or clients write too fast.
     pub async fn send(mut self) -> Result<(), TransferError> {
+        // If the rounds shrink, the copy ends without a pause. Otherwise clients write as fast as their changes are
+        // sent, and only a pause can end it.
         let Some(round) = self.send_rounds().await? else { return self.join().await };
         let longest = Duration::from_millis(LONG_PAUSE_MAX_MS);
         if 2 * round > longest {
-            // The log may keep up even if the rounds do not shrink.
+            // The rest would not fit into the longest pause. The log may still keep up, even if the rounds do not
+            // shrink.
             return self.join().await;
         }
         let slots = self.slots.clone();
@@ -197,6 +201,8 @@ impl<'a> FirstCopy<'a> {
                 stalled += u32::from(round > smallest / 2);
                 smallest = smallest.min(round);
             } else if self.node.ownership().has_running_script(&self.slots) {
+                // The log cannot take over in the middle of a script. No message may be sent during this wait, so no
+                // call would notice a new table.
                 self.check_current()?;
                 sleep(Duration::from_millis(SCRIPT_WAIT_MS)).await;
             } else {
@@ -360,8 +366,11 @@ impl<'a> FirstCopy<'a> {
                 self.send_round().await?;
             }
         }
+        // The log has all further changes, so clients need not wait for the rest.
         drop(pause);
         self.send_messages(1).await?;
+        // The number is read before the request. If another stream opens in between, the replica may drop the copy, and
+        // `join` must check that.
         let stream = streams.open_stream(self.to);
         let request = RpcRequest::CompleteCopy { copy: self.number, messages: self.sent_messages };
         match self.call(&request, &[]).await? {
@@ -410,6 +419,7 @@ impl Drop for FirstCopy<'_> {
 /// Whether a copy that began with the table `began` may go on.
 fn is_current(node: &Node, to: NodeProcess, slots: &SlotSet, began: &SlotTable) -> bool {
     let table = node.ownership().table();
+    // The slots may have left and returned since, with other keys.
     let changed = table.slots_where(|range| range.epoch > began.version);
     table.current_member(to.id, to.incarnation).is_some_and(Member::accepts_slots)
         && slots.is_subset(&table.owned_slots(node.id()).without(&changed))

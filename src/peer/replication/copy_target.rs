@@ -118,6 +118,8 @@ impl IncomingCopy {
             match self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {
                 Ok(done) => rest = &rest[done.min(rest.len())..],
                 Err(error) => {
+                    // A part of the message may be applied. If memory was the cause, the purge of the keys also frees
+                    // it.
                     self.ownership.discard_copies(&self.slots);
                     return Err(RequestRefused(error.to_string()));
                 }
@@ -131,6 +133,7 @@ impl IncomingCopy {
     /// Ends the copy after this number of messages. Returns the keys that the primary must send again.
     pub fn complete(mut self, messages: u64) -> Result<Vec<LostKey>, RequestRefused> {
         self.check_current()?;
+        // An old key that was not listed was never compared, and the primary may have deleted it (R14).
         if messages != self.messages || self.has_old_keys() {
             return Err("records of the copy are missing".into());
         }
@@ -156,6 +159,7 @@ impl IncomingCopy {
     }
 
     fn is_among(&self, copies: &CopiesOf) -> bool {
+        // A complete copy of these slots is not this one, and its keys must not be changed.
         self.slots.is_subset(&copies.followed.without(&copies.complete))
     }
 }

@@ -46,6 +46,8 @@ pub async fn run(node: Arc<Node>) {
         // A failed attempt is repeated, and newcomers become known, without a new table.
         let is_pending = !hand_overs.is_empty() || !table.migrations().is_empty();
         for (to, slots) in hand_overs {
+            // A slot that is not served, for example during the pause of a copy, cannot be paused and would fail the
+            // attempt for all others.
             let slots = slots.intersection(&node.hub().cluster.router.served());
             if !slots.is_empty() {
                 HandOver { node: &node, table: &table, to, slots }.attempt().await;
@@ -151,10 +153,13 @@ impl HandOver<'_> {
         let streams = self.node.streams();
         let positions = streams.log_positions(&self.slots);
         loop {
+            // The wait begins before the checks, so progress in between is not missed.
             let progress = streams.progress();
             if !self.slots.is_subset(&streams.slots(self.to)) {
                 return Err(TransferError::CopyLost);
             }
+            // All in-sync members stay in sync with the next owner (R16), so each must have every write. A detached
+            // copy that a write has missed must leave first: the next owner would not know of that write.
             if streams.has_applied(self.to, &positions)
                 && streams.counted_have_applied(&self.slots, &positions)
                 && !self.node.hub().replication.missed().intersects(&self.slots)
@@ -188,7 +193,10 @@ impl HandOver<'_> {
         // Any later decision on a slot voids the proposal for it.
         let is_open =
             |table: &SlotTable| self.slots.intersects(&table.slots_where(|range| range.decided_at <= known));
+        // Without this, the loss of the slots would count as a failover, and close the connections with held replies.
         ownership.note_replicated(&self.slots);
+        // This loop has no timeout. A proposal without a response may still be accepted, and two nodes would serve the
+        // slots if the pause ended before that is known.
         while is_open(&ownership.table()) {
             match tables.submit(change.clone()).await {
                 Ok(version) => tables.wait_for_version(version).await,

@@ -53,8 +53,11 @@ impl Repair {
     /// Repairs copies that were detached. They have every write, but also keys that this node has evicted, and either clock
     /// may have been set. Returns the slots that may still differ.
     pub async fn after_restart(mut self) -> Option<SlotSet> {
+        // The keys come first, because the record of an expiration needs its key at the replica. Checksums do not cover
+        // the length of a TTL, so all expirations are sent.
         self.send_differences().await?;
         self.send_expiring_keys(Resent::Expiration).await?;
+        // The copies are equal only when the replica has applied the repairs.
         self.wait_for_replica().await?;
         Some(self.unrepaired)
     }
@@ -80,6 +83,7 @@ impl Repair {
     }
 
     async fn send_differences(&mut self) -> Option<()> {
+        // Changes that are still on their way would show as differences.
         self.wait_for_replica().await?;
         let mut left = self.slots.clone();
         while !left.is_empty() {
@@ -112,6 +116,7 @@ impl Repair {
         let mut replica_next = own_next.map(ScanPosition::to_bits);
         while self.node.streams().slots(self.replica).contains(slot) {
             let mut sample = Vec::new();
+            // Only the replica can name the keys that this node has evicted.
             if let Some(from) = replica_next {
                 let response = self.call(&RpcRequest::SampleKeys { slot: slot.number(), from }).await?;
                 let RpcResponse::KeySample { names, next } = response else { return None };
@@ -130,6 +135,7 @@ impl Repair {
     }
 
     async fn send_differing_keys(&mut self, slot: Slot, mut names: Vec<Vec<u8>>) -> Option<()> {
+        // A sample has only the start of such a name, so its key can be neither compared nor deleted.
         if names.iter().any(|name| name.len() > SAMPLED_NAME_MAX) {
             self.unrepaired.insert(slot);
             names.retain(|name| name.len() <= SAMPLED_NAME_MAX);
@@ -143,6 +149,7 @@ impl Repair {
         let own = key_checksums(&hub, slot, &names, seed).await;
         for (name, (own, theirs)) in names.iter().zip(own.into_iter().zip(theirs)) {
             if own != theirs {
+                // The log gets the present state of the key, so a write since the checksum does no harm.
                 self.cost += with_db(&hub, slot, |db| db.log_again(name)).await;
             }
         }

@@ -83,7 +83,9 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let ownership = &*self.ownership;
         let mut state = ownership.state.lock();
+        debug_assert!(self.slots.is_subset(&state.claimed), "a slot has one claim at a time");
         state.claimed = state.claimed.without(&self.slots);
+        // A purge or a take-over can have waited for this claim only if the copies or the table have changed.
         if state.copies.revision == self.revision {
             return;
         }

@@ -50,13 +50,16 @@ impl SlotOwnership {
             continued = continued.intersection(&is_agreed);
         }
         let copies = &mut state.copies;
+        // Only the owner and the in-sync members are known to have the keys with which the new epoch begins.
         let continued = continued.intersection(&owned.union(&in_sync));
+        // After a hand-over, the keys of the former owner are a complete copy (R16).
         let demoted = lost.intersection(&continued);
         for slot in demoted.iter() {
             self.hub.keyspace.follow_slot(slot, true);
         }
         copies.followed = copies.followed.union(&demoted);
         copies.complete = copies.complete.union(&demoted);
+        // An incomplete copy ends with its epoch, because the new owner does not continue it.
         let carried = copies.complete.intersection(&continued);
         let valid = copies.followed.intersection(&unchanged).union(&carried);
         let expected = expected_slots(&table, id).intersection(&unchanged);
@@ -93,6 +96,7 @@ impl SlotOwnership {
             state.copies.take(slot);
             state.copies.outdated.insert(slot);
         }
+        // Without replicas, a further copy of these slots is unlikely, so their keys would only take memory.
         if state.view.table.replicas == 0 {
             self.purge_outdated(state, &SlotSet::all());
         }
@@ -111,10 +115,14 @@ impl SlotOwnership {
     /// each change of the copies.
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
+        debug_assert!(
+            state.copies.complete.is_subset(&state.copies.followed),
+            "only a followed slot has a complete copy"
+        );
         state.copies.revision += 1;
         self.changes.send_replace(());
         self.publish_readable_copies(state);
-        // FLUSHALL waits for these slots: their replicas would miss it.
+        // FLUSHALL waits for these slots. They have no log here yet, so their replicas would miss it.
         let arriving = state.copies.arriving.union(&state.unlogged.all).union(&state.withheld);
         router.set_importing(&arriving, true);
         router.set_importing(&SlotSet::all().without(&arriving), false);
@@ -198,6 +206,7 @@ impl SlotOwnership {
         if databases_bytes.saturating_add(growth_bytes) <= keyspace.databases_share_bytes() {
             due = due.union(&table.used_databases());
         }
+        // Stale keys make room when they are purged, so no valid key is displaced before that.
         state.dirty.is_empty() && slots.is_subset(&stored.union(&due))
     }
 
@@ -210,6 +219,7 @@ impl SlotOwnership {
         self.drop_flushed_copies(&mut state);
         let table = &state.view.table;
         let keyspace = &self.hub.keyspace;
+        // An in-sync copy may take over at any moment, so a new copy must not replace it.
         let busy = table.in_sync_slots(self.process.id).union(&state.claimed);
         if primary == self.process.id
             || self.hub.cluster.router.is_stopped()
@@ -262,6 +272,7 @@ impl SlotOwnership {
     /// Marks copies as complete: from now on, this node can take the slots over with these keys.
     pub fn complete_copies(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
+        // A new table may have ended the copies since the caller has checked them.
         state.copies.complete = state.copies.complete.union(slots).intersection(&state.copies.followed);
         self.publish_copies(&mut state);
     }
@@ -294,7 +305,7 @@ impl SlotOwnership {
         state.copies.arriving = state.copies.arriving.union(slots);
         self.publish_copies(&mut state);
         drop(state);
-        // Waits for a FLUSHALL that has begun.
+        // A FLUSHALL that has begun may still drop the copies. This waits for its end, and then they are checked again.
         self.stop_serving(slots);
         has_copies()
     }

@@ -162,6 +162,7 @@ impl SlotOwnership {
         self.hub.choose_sentinel_master(&table);
         let router = &self.hub.cluster.router;
         if table.generation > state.view.table.generation {
+            // The lease is from a leader before the recovery, and the present one does not know of it.
             router.end_lease();
         }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.id));
@@ -182,7 +183,9 @@ impl SlotOwnership {
         self.hub.keyspace.set_node_missing(table.present().count() < state.most_members, now_ms);
         self.drop_flushed_copies(&mut state);
         let lost = self.revoke(&mut state, &table);
+        // Commands in the lost slots must end before the new view redirects clients to the next owner.
         self.stop_serving(&lost);
+        // The next owner may lack writes whose replies are still held, so these replies must never be sent.
         if !lost.is_subset(&state.replicated) {
             self.hub.replication.record_failover();
         }
@@ -191,6 +194,8 @@ impl SlotOwnership {
             self.hub.keyspace.hide_slot(slot);
         }
         if !lost.is_empty() {
+            // Other nodes will change these keys without this one noticing, so no watch or fill lease may outlast the
+            // loss.
             self.hub.keyspace.invalidate_watched(|slot| lost.contains(slot));
             self.hub.keyspace.forget_fill_leases(|slot| lost.contains(slot));
         }
@@ -198,6 +203,7 @@ impl SlotOwnership {
         router.install_view(Arc::clone(&view));
         self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
         let before = std::mem::replace(&mut state.view, view);
+        // The copies are adjusted first, because `acquire` takes each complete one for the keys of its slot.
         self.carry_copies_over(&mut state, &before.table, &lost);
         self.begin_new_databases(&mut state, &before.table);
         router.serve(&self.acquire(&mut state));
@@ -224,6 +230,8 @@ impl SlotOwnership {
         }
         for (slot, epoch) in all_slots().zip(present) {
             let own = &mut state.epochs[usize::from(slot.number())];
+            // With another epoch, a different node may have served the slot in between, and the keys here are stale
+            // (R14).
             if *own != 0 && *own != epoch {
                 *own = 0;
                 state.paused.remove(slot);
@@ -245,6 +253,7 @@ impl SlotOwnership {
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
         let busy = state.dirty.union(&state.claimed);
+        // The withheld slots are determined again below. Those that have another owner now were given back.
         let given_back =
             std::mem::take(&mut state.withheld).without(&view.table.owned_slots(self.process.id));
         state.copies.given_back = state.copies.given_back.union(&given_back);
@@ -256,7 +265,8 @@ impl SlotOwnership {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
                     let lacks_copy =
                         has_keys && range.continues != 0 && !state.copies.complete.contains(slot);
-                    // A slot that comes back again has been at all in-sync members, and none had its keys.
+                    // Served empty, the slot would make its replicas drop the last keys (R18). But if it was given back
+                    // and has come here again, no in-sync member had the keys, and it would circle for ever.
                     if lacks_copy
                         && view.table.in_sync_members(range).any(may_serve)
                         && !state.copies.given_back.contains(slot)
@@ -264,6 +274,8 @@ impl SlotOwnership {
                         state.withheld.insert(slot);
                         continue;
                     }
+                    // Stale keys must be purged first, and a claim may be in the middle of a unit. The end of either
+                    // calls this function again.
                     if busy.contains(slot) {
                         continue;
                     }
@@ -278,8 +290,8 @@ impl SlotOwnership {
     fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange) {
         state.epochs[usize::from(slot.number())] = range.epoch;
         let has_copy = state.copies.take(slot);
-        // With replicas, the keys stay a copy until the log has begun. An eviction before that would leave its key at the
-        // replicas, and so would each later DEL.
+        // With replicas, the keys stay hidden until `serve_logged`, so that none is evicted before the log has begun.
+        // The replicas would keep such a key, and a later DEL would find nothing to log.
         if has_copy && range.in_sync == NO_REPLICAS {
             self.hub.keyspace.show_slot(slot);
         }
@@ -325,6 +337,10 @@ impl SlotOwnership {
     /// Serves slots that arrived with in-sync replicas. Replies to their writes must wait for these replicas.
     pub fn serve_logged(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
+        debug_assert!(
+            state.unlogged.continued.is_subset(&state.unlogged.all),
+            "a slot that is still hidden is not served"
+        );
         for slot in state.unlogged.continued.intersection(slots).iter() {
             self.hub.keyspace.show_slot(slot);
         }
@@ -356,6 +372,7 @@ impl SlotOwnership {
             state.dirty.remove(slot);
             self.hub.keyspace.show_slot(slot);
             has_own |= state.view.is_local(slot);
+            // Empty slots are cheap, but a step removes the keys of only one slot, because it holds the lock.
             if !was_empty {
                 break;
             }
@@ -381,6 +398,7 @@ impl SlotOwnership {
         state.paused = state.paused.union(slots);
         self.hub.cluster.router.set_has_paused_slots(true);
         self.stop_serving(slots);
+        // An eviction is a change, too, and the next owner must have all changes.
         self.suspend_eviction(slots, true);
         true
     }

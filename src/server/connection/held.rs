@@ -73,6 +73,8 @@ pub(super) fn held_bytes(
 ) -> Result<usize, UnknownOutcome> {
     let Some(replies) = held else { return Ok(0) };
     let client = &session.client;
+    // The lease may be missing only for an election. All replies stay held then, because `release` would close the
+    // connection.
     let start = if session.serves_gateway() && worker.awaits_lease() {
         worker.hub.cluster.wake_when_resumed(client);
         Ok(replies.0.front().map(|first| first.start))
@@ -94,6 +96,7 @@ pub(super) fn held_bytes(
 
 impl HeldReplies {
     fn push(&mut self, start: OutputMark, mut awaited: AwaitedWrites) {
+        // Joining the last batch only delays its replies. Its count of failovers is the earlier one, so none is missed.
         if self.0.len() >= HELD_BATCHES_MAX
             && let Some(last) = self.0.back_mut()
         {
@@ -109,6 +112,7 @@ impl HeldReplies {
         client: &Arc<Client>,
         is_leased: impl Fn() -> bool,
     ) -> Result<Option<OutputMark>, UnknownOutcome> {
+        // The first batch is the oldest, so a failover during any wait shows in its count.
         let failovers = self.0.front().map(|first| first.awaited.failovers);
         let mut start = None;
         while let Some(first) = self.0.front_mut() {
@@ -118,7 +122,8 @@ impl HeldReplies {
             }
             self.0.pop_front();
         }
-        // Read last: after a failover, no replica is left, and all writes count as applied.
+        // The failovers are read after the progress. A failover leaves no replica to wait for, so all writes would
+        // count as applied.
         let has_lost_slots = failovers.is_some_and(|failovers| failovers != replication.failovers());
         if has_lost_slots || !is_leased() { Err(UnknownOutcome) } else { Ok(start) }
     }

@@ -192,6 +192,8 @@ impl Connection {
         if self.movable.unsent.is_some() && self.movable.state != ConnectionState::Aborted {
             self.send(cx, scratch);
         }
+        // This comes before all reasons to wait, because the buffer of the worker is free only when each connection has
+        // taken its input.
         if self.batched.is_some() {
             return self.execute_batched(cx, scratch, budget);
         }
@@ -201,6 +203,7 @@ impl Connection {
                 self.guard.client.set(flag::CLOSING, true);
                 return NextStep::Wait;
             }
+            // A client that has closed only its sending side still expects these replies.
             (ConnectionState::Closing, None) if self.awaits_remote_replies() => return NextStep::Wait,
             (ConnectionState::Closing, None) => return self.close_gracefully(),
             (ConnectionState::Open, Some(unsent))
@@ -225,6 +228,8 @@ impl Connection {
         if let Some(next) = self.wait_for_remote(cx, scratch, budget) {
             return next;
         }
+        // Complete requests run before the end of the input closes the connection. An incomplete one is scanned again
+        // only when its missing bytes have arrived.
         if self.movable.consumed < self.movable.input.len() && self.movable.missing_bytes == 0 {
             return self.execute_buffered(cx, scratch, budget);
         }
@@ -273,6 +278,7 @@ impl Connection {
         if signals & signal::KILL != 0 {
             self.movable.state = ConnectionState::Aborted;
         }
+        // A client that waits for another node is not idle.
         if signals & signal::IDLE != 0 && !self.awaits_remote_replies() {
             debug!("closing {}: it was idle for longer than `timeout`", self.guard.client.peer);
             self.movable.state = ConnectionState::Aborted;
@@ -354,9 +360,11 @@ impl Connection {
     #[inline]
     fn finish_batch(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         self.publish_input_size();
+        // The new replies are behind the unsent ones, which `advance` sends.
         if self.movable.unsent.is_some() {
             return;
         }
+        // The buffer belongs to the worker, and the next connection would send what is left in it.
         if self.movable.state == ConnectionState::Aborted {
             scratch.output = Reply::default();
         } else if !scratch.output.is_empty() {
@@ -447,6 +455,7 @@ fn write(
         let sendable_bytes = reply.pending_bytes() - held_bytes;
         if sendable_bytes == 0 {
             ready!(stream.poll_flush(cx))?;
+            // The socket will not wake the task for held replies. The replicas do, through `held_bytes`.
             return if held_bytes == 0 { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
         let written = ready!(match reply.contiguous() {

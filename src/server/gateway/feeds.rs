@@ -65,6 +65,8 @@ async fn run(mut feed: Feed) {
     if let Err(error) = feed.serve().await {
         debug!("lost the invalidations of {}: {error}", feed.address);
     }
+    // Invalidations may have been lost with the connection. It is withdrawn first, so that no further read relies on
+    // it.
     if feed.is_open {
         feed.withdraw();
         feed.invalidate_all().await;
@@ -215,6 +217,7 @@ impl Feed {
             if self.kind == FeedKind::ReadKeys {
                 self.hub.tracking.feeds.add(self.address, self.client_id);
             }
+            // The other node has not tracked the keys that clients have cached before this moment.
             self.invalidate_all().await;
         }
     }
@@ -226,6 +229,7 @@ impl Feed {
                 let keys: Vec<&[u8]> = keys.into_iter().filter_map(read_bulk).collect();
                 self.hub.relay_invalidations(self.kind, &keys);
             }
+            // A message without a list of keys means that the other node was flushed.
             None => self.invalidate_all().await,
         }
         Ok(())

@@ -118,6 +118,7 @@ impl RequestPart {
         let call = match feed {
             None => upstream.send(notifier, &self.bytes, self.requests),
             Some(id) => {
+                // The message and the request are one call, so a refusal of either fails the part.
                 let mut bytes = Vec::with_capacity(self.bytes.len() + TRACK_REQUEST_BYTES);
                 LinkMessage::TrackFor(id).encode_into(&mut bytes);
                 bytes.extend_from_slice(&self.bytes);
@@ -200,6 +201,11 @@ impl PendingRequest {
 
     /// Writes the merged reply and the output that follows it. All parts must be done.
     pub fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
+        // The mark of a provisional reply is for the gateway only, and no client could parse it.
+        debug_assert!(
+            self.parts.iter().all(|part| part.reply().is_some()),
+            "a request replies when all its parts are done"
+        );
         for part in &mut self.parts {
             if let PartState::Done(reply) = &mut part.state
                 && reply.starts_with(PROVISIONAL)
@@ -230,6 +236,10 @@ impl PendingRequest {
     /// request has new parts to send for them.
     pub fn begin_next_round(&mut self, worker: &WorkerLocal, client: &Client, account: &Rc<Account>) -> bool {
         let Some(coverage) = &mut self.coverage else { return false };
+        debug_assert!(
+            self.parts.iter().all(|part| part.reply().is_some()),
+            "a round ends when all its parts are done"
+        );
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
         let now_ms = worker.state.clock.wall_ms();
@@ -253,6 +263,7 @@ impl PendingRequest {
             match &part.state {
                 PartState::Done(_) => {}
                 PartState::Unsent | PartState::Deferred => done = false,
+                // A failure stays in the call, where `retry_or_fail` finds it.
                 PartState::Sent(call) => match call.take_reply() {
                     Some(reply) => part.state = PartState::Done(reply),
                     None => done = false,

@@ -151,11 +151,15 @@ impl RemoteBlock {
         slot: Slot,
         now_ms: u64,
     ) -> Rc<UpstreamCall> {
+        // `$` must keep the meaning that it had at the first attempt, or a retry would skip the entries that were added
+        // since.
         for (at, call) in std::mem::take(&mut self.last_id_requests) {
             if let Some(reply) = call.take_reply() {
                 self.command.resolve_last_id(at, &reply);
             }
         }
+        // A forwarded CLIENT UNBLOCK was meant for the last attempt. Its reason stays, so it is sent again for this
+        // one.
         self.unblock_request = None;
         self.unblock_was_early = false;
         dedicated.upstream.begin_wait(
@@ -215,6 +219,7 @@ impl RemoteBlock {
         if let Some(call) = &self.unblock_request {
             let Some(reply) = call.take_reply() else { return false };
             self.unblock_request = None;
+            // The two requests take different links, so CLIENT UNBLOCK may arrive before the command has blocked.
             self.unblock_was_early = reply.bytes == b":0\r\n";
             if !self.unblock_was_early {
                 self.unblock_reason = None;
@@ -225,6 +230,7 @@ impl RemoteBlock {
             return true;
         }
         if let Some(id) = dedicated.client_id() {
+            // On the dedicated upstream, the request would wait behind the command that it should end.
             let upstream = pool.shared_upstream(dedicated.upstream.key());
             self.unblock_request = Some(upstream.send(notifier, &unblock_request(id, reason).into(), 1));
         }

@@ -39,13 +39,19 @@ pub struct RetryPolicy<'a> {
 impl RetryPolicy<'_> {
     /// Decides about a part without an ordinary reply.
     pub fn decide(&self, worker: &WorkerLocal, part: &mut RequestPart, outcome: CallOutcome) -> PartState {
+        debug_assert!(
+            !matches!(outcome, CallOutcome::Pending | CallOutcome::Reply(_)),
+            "only a part that has failed is retried"
+        );
         let now_ms = worker.state.now_ms;
         match (self.kind, &outcome) {
-            // A flush or purge may be repeated, because that only causes misses.
+            // The write may have run, and must not run twice. Only a flush or purge, which has rounds, is repeated:
+            // that causes no more than misses.
             (_, CallOutcome::Lost) if self.writes && !self.has_rounds => {
                 increment(&worker.hub.cluster.gateway.errors);
                 return PartState::Done(PartReply::short(REPLY_LOST));
             }
+            // On another upstream the transaction would run without its watch. So it fails as after a conflict.
             (RequestKind::ExecAfterWatch, _) => {
                 let null: &[u8] = if self.proto == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
                 return PartState::Done(PartReply::short(null));
@@ -53,10 +59,12 @@ impl RetryPolicy<'_> {
             _ => {}
         }
         if matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy)) {
-            // The other node replies with an error when that takes too long.
+            // A script holds the slot, which is no outage. The other node ends the wait with an error if it takes too
+            // long.
             part.held_since_ms = 0;
             return PartState::Unsent;
         }
+        // Nodes with different tables may name each other. After too many redirects the part is held like any other.
         if let CallOutcome::Refused(Refusal::Moved(owner)) = outcome
             && part.redirects < GATEWAY_REDIRECTS_MAX
         {
@@ -115,6 +123,7 @@ pub fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest) {
             part.state = PartState::Done(PartReply::short(b":0\r\n".as_slice()));
         }
     } else if !request.parts.iter().all(is_absent) {
+        // At least one part remains, so there is a reply to merge.
         request.parts.retain(|part| !is_absent(part));
         if matches!(request.merge, MergeRule::RandomKey | MergeRule::Keyspace) {
             // The other nodes have taken its keys over since they have answered.
@@ -141,6 +150,7 @@ pub fn fail_overtaken_reads<'a>(
     pending: impl DoubleEndedIterator<Item = &'a mut PendingRequest>,
 ) {
     let mut lost = SlotSet::default();
+    // The order is reversed, so that each read meets the writes that were sent after it.
     for request in pending.rev() {
         for part in &mut request.parts {
             let Some(slot) = part.slot() else { continue };

@@ -111,17 +111,20 @@ impl TransferRun<'_> {
                 }
                 Err(StepError::Retry) => {
                     let since_ms = *held_since_ms.get_or_insert(now_ms);
-                    // Much later, the command would overwrite what its caller has written over a new connection.
+                    // The client has left. Much later, the command could overwrite what it has written over a new
+                    // connection. But once the destination is written, the command goes on, so that the key does not
+                    // stay in both places.
                     if has_left() && !self.has_written && now_ms >= since_ms + LEAVING_HOLD_MS {
                         return NOT_COMPLETED.to_vec();
                     }
                     match check_hold(hub, Hold { target: PartTarget::Slot(self.slot), since_ms }, now_ms) {
                         Ok(()) => sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await,
+                        // The usual error would tell the client that the command has had no effect.
                         Err(_) if self.has_written => return NOT_COMPLETED.to_vec(),
                         Err(error) => return format!("-{error}\r\n").into_bytes(),
                     }
                 }
-                // The next attempt may come between two writes.
+                // There is no pause, because the next attempt must fit between two writes of the source.
                 Err(StepError::Changed) => {
                     if now_ms >= *first_change_ms.get_or_insert(now_ms) + CHANGES_MAX_MS {
                         increment(&hub.cluster.gateway.errors);
@@ -165,6 +168,8 @@ impl TransferRun<'_> {
         if value.payload_bytes() as u64 > self.pool.hub.config.load().proto_max_bulk_len {
             return Err(StepError::Failed(TOO_LARGE.to_vec()));
         }
+        // COPY confirms before it writes, so a conflict leaves no trace. The other commands remove the source when they
+        // confirm, so they do that last, or a failure would lose the value.
         if !self.transfer.removes_source() {
             confirm(source, &self.notifier, &self.transfer).await?;
         }
@@ -177,7 +182,8 @@ impl TransferRun<'_> {
         drop(payload);
         let _charge = Charge::new(&self.notifier.account, request.len());
         let write = destination.send(&self.notifier, &request.into(), 2);
-        // Other clients share the upstream, and may send RESTORE themselves.
+        // The clock readings hold for this RESTORE only. Other clients share the upstream, and may send RESTORE
+        // themselves.
         let mut end = Vec::new();
         LinkMessage::Clocks(None).encode_into(&mut end);
         drop(destination.send(&self.notifier, &end.into(), 1));

@@ -268,9 +268,11 @@ impl Upstream {
         }
         let was_idle = state.output.is_empty();
         state.push(call, bytes, replies);
+        // Silence counts from the first pending request, and not from the last reply before an idle time.
         if state.in_flight.len() == 1 {
             state.last_heard_ns = self.hub.clock.mono_ns();
         }
+        // With earlier output, the task has been woken already, or waits for the socket or a reply.
         let waker = if was_idle { state.waker.take() } else { None };
         drop(state);
         if let Some(waker) = waker {
@@ -429,11 +431,13 @@ impl Upstream {
         if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             state.waker = Some(cx.waker().clone());
         }
+        // Reading comes first, to notice a closed link. Requests that are not written yet can then be sent again.
         self.read(&mut state, stream, input, cx)?;
         if !state.output.is_empty() {
             let now_ns = self.hub.clock.mono_ns();
             state.last_used_ns = now_ns;
-            // The other node answers the first request without the later ones, and that reply wakes this task.
+            // A silent link gets no further requests, because their results would be unknown if it is dead. But the
+            // first one must be written completely, or no reply could end the silence. That reply wakes this task.
             let is_first_written = state
                 .in_flight
                 .front()
@@ -466,6 +470,8 @@ impl Upstream {
             state.is_overdue = false;
             let acks_before = state.refusal_acks;
             state.receive(input)?;
+            // The count changes before the acknowledgement is written, so clients with pending requests stop sending in
+            // time.
             if state.refusal_acks != acks_before {
                 self.hub.cluster.gateway_refusal_acks.fetch_add(1, Ordering::Relaxed);
             }
@@ -489,6 +495,7 @@ impl Upstream {
         self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
         for InFlight { call, start, .. } in in_flight {
             let Some(call) = call else { continue };
+            // One written byte is enough to count as sent, because a part may consist of several requests.
             call.complete(if start >= sent { CallOutcome::Unsent } else { CallOutcome::Lost });
         }
     }
@@ -518,6 +525,7 @@ impl UpstreamState {
     fn is_stale(&self, now_ns: u64, member: bool) -> bool {
         let for_ms = |since_ns: u64| now_ns.saturating_sub(since_ns) / 1_000_000;
         match (self.in_flight.is_empty(), member) {
+            // An idle upstream may still watch keys, and a script may run for any time.
             (true, true) => self.purpose != Purpose::Watch && for_ms(self.last_used_ns) > GATEWAY_IDLE_MS,
             (true, false) => true,
             (false, true) => {
@@ -528,6 +536,7 @@ impl UpstreamState {
     }
 
     fn push(&mut self, call: Option<Rc<UpstreamCall>>, bytes: &Bytes, replies: u32) {
+        debug_assert!(replies > 0, "a request without a reply would take that of the next one");
         let start = self.written_bytes + self.output.pending_bytes() as u64;
         if bytes.len() < SHARED_REPLY_MIN {
             self.output.extend(bytes);
@@ -585,6 +594,7 @@ impl UpstreamState {
             front.refusal.get_or_insert(refusal);
             // The node may have refused a script, or other clients may have removed it.
             self.synced_scripts.clear();
+            // After a refusal of a slot, the other node refuses all its later requests until this acknowledgement.
             if refusal != Refusal::NoScript {
                 self.acknowledge_refusal();
             }
@@ -594,6 +604,10 @@ impl UpstreamState {
         }
         let Some(done) = self.in_flight.pop_front() else { return Ok(()) };
         self.in_flight_bytes -= done.bytes;
+        debug_assert!(
+            !self.in_flight.is_empty() || self.in_flight_bytes == 0,
+            "each reply frees the room of its request"
+        );
         self.refusal_ack_pending &= !done.is_refusal_ack;
         match (done.call, done.refusal) {
             (Some(call), None) => call.complete_with(reply),
@@ -603,6 +617,8 @@ impl UpstreamState {
             }
             (Some(call), Some(refusal)) => call.complete(CallOutcome::Refused(refusal)),
             (None, None) if !reply.starts_with(b"-") => {}
+            // A request of the upstream itself has failed, such as SELECT. Later ones would run in the wrong database
+            // or for the wrong user.
             (None, _) => return Err(io::Error::other(String::from_utf8_lossy(&reply).trim_end().to_owned())),
         }
         Ok(())

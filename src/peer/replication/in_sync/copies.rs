@@ -23,6 +23,7 @@ impl InSyncSets {
         }
         let hub = self.node.hub();
         let streams = self.node.streams();
+        // A slot can have only one export at a time, so its copies to several replicas take turns.
         let mut free = hub.cluster.router.served();
         for replica in self.replicas.values() {
             free = free.without(replica.batches.current());
@@ -31,10 +32,12 @@ impl InSyncSets {
             if self.copies.len() >= COPIES_MAX || replica.is_stalled {
                 continue;
             }
-            // A copy replaces the keys of a replica, which may be about to become an in-sync member with them.
+            // An open proposal may make the replica an in-sync member at any moment, and a new copy would replace the
+            // keys for which it was proposed.
             let missing = replica.joins.without(&streams.slots(process)).without(&replica.proposed);
             let missing = missing.intersection(&free);
-            // A full node may refuse other copies, and each refusal delays the next one.
+            // The slots that the node should own come first. If it is full, it may refuse the others, and each refusal
+            // delays the next copy.
             let due = missing.intersection(&self.table.slots_due_to(process.id));
             let missing = if due.is_empty() { missing } else { due };
             let Some(slots) = replica.batches.begin(&hub.keyspace, &missing, hub.clock.mono_ns()) else {
@@ -52,6 +55,7 @@ impl InSyncSets {
             return;
         };
         let now_ns = self.node.clock().mono_ns();
+        // A refused batch is halved first. Only a node without room for a single slot is left out of the plan.
         if matches!(result, Err(TransferError::NoRoom)) && replica.batches.current().len() == 1 {
             self.out_of_memory.insert(process.id, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
             self.planned = None;

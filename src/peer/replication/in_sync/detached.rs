@@ -54,20 +54,27 @@ impl InSyncSets {
         let mut added = SlotSet::default();
         for (process, replica) in &mut self.replicas {
             let member = self.table.current_member(process.id, process.incarnation);
-            // The copies were equal at the hand-over, but one of the two nodes may have restarted since.
+            // All copies were equal at the hand-over that began the epoch. If either node has returned since, its copy
+            // must be compared first.
             let joined_at = own.joined_at.max(member.map_or(0, |member| member.joined_at));
             let continued =
                 self.table.slots_where(|range| range.epoch > joined_at).intersection(&unlogged.continued);
             let unattached = replica.in_sync.without(&streams.slots(*process)).without(&continued);
             let is_stalled = || streams.is_stalled(*process, self.node.local().lease_ns() / 2);
             let slots = match member {
+                // The member is absent and still in sync, so it has stopped with a snapshot.
                 None => replica.in_sync.clone(),
+                // The member has stopped replicating, but its absence is not recorded yet. As a stalled replica it
+                // would be removed from all slots, although its snapshot is valid.
                 Some(member) if member.is_restarting() && !replica.counted.is_empty() && is_stalled() => {
                     replica.in_sync.clone()
                 }
                 Some(member) if member.is_restarting() => unattached,
-                // A copy that has had a stream is lost, and one of a slot that is still arriving will get a stream.
+                // A counted copy has had a stream and lost it. It may lack writes, so it must leave the in-sync
+                // members.
                 Some(_) if unattached.is_subset(&replica.counted) => SlotSet::default(),
+                // One of the two nodes has returned. A slot that is not taken over yet is left out, because
+                // `update_streams` will adopt its copies.
                 Some(_) => {
                     unattached.without(&replica.counted).intersection(&self.node.ownership().taken_over())
                 }
@@ -78,8 +85,10 @@ impl InSyncSets {
             added = added.union(&slots);
         }
         let hub = self.node.hub();
-        // Commands note their writes from here on, and the logs show the earlier ones.
+        // Commands note their writes from here on, and the logs show the earlier ones. In the other order, a write
+        // between the two steps would be in neither.
         hub.replication.set_detached(&detached);
+        // This node serves these slots without their keys, so no other copy equals them.
         let emptied = unlogged.all.without(&unlogged.continued);
         let missed = hub.replication.unreplicated(&hub.keyspace, &added).union(&emptied);
         hub.replication.note_writes(|slot| missed.contains(slot));
@@ -101,6 +110,8 @@ impl InSyncSets {
                 continue;
             }
             let is_cut = self.table.is_link_broken(self.node.id(), process.id);
+            // A copy behind a broken link can never be compared, and would block each hand-over of its slots. A resumed
+            // slot that has left the stream was lost by the member, or its blocks were dropped.
             let lost = if is_cut {
                 replica.detached.clone()
             } else {
@@ -108,12 +119,15 @@ impl InSyncSets {
             };
             replica.unusable = replica.unusable.union(&lost);
             let waiting = replica.detached.without(&replica.resumed).without(&replica.ending_slots());
+            // A withheld slot is empty here, so a comparison would delete the last keys at the replica (R18).
             let slots = waiting.intersection(&hub.cluster.router.served());
             if !slots.is_empty() {
                 streams.adopt(&slots, &[(process, slots.clone())]);
                 replica.resumed = replica.resumed.union(&slots);
             }
-            // Later changes must not be applied to a copy that lacks a write from before the log. That stream is not open yet.
+            // A write from before the log is in no block, so later changes would be applied to an outdated copy. Each
+            // such write is noted by now, because `adopt` has held its shard. The stream opens on this thread, so it
+            // has sent no block of these slots yet.
             replica.missed = replica.missed.union(&replica.detached.intersection(&hub.replication.missed()));
             replica.suspend(streams, process, &replica.ending_slots());
             if replica.comparing.is_none() && !replica.resumed.is_empty() && !replica.is_stalled {
@@ -126,13 +140,16 @@ impl InSyncSets {
         }
     }
 
-    /// Attaches the copies that are equal now. There is no `unrepaired` set if the comparison has failed.
+    /// Attaches the copies that are equal now. `unrepaired` has the slots that may still differ, and is `None` if the
+    /// comparison has failed.
     pub(super) fn end_comparison(&mut self, process: NodeProcess, unrepaired: Option<SlotSet>) {
         let streams = self.node.streams();
         let Some(replica) = self.replicas.get_mut(&process) else { return };
+        // These may be fewer than the task has compared: `suspend` removes the slots whose comparison is void.
         let slots = replica.comparing.take().unwrap_or_default();
         if unrepaired.is_none() {
-            // A member that is down may have a snapshot, and its absence may not be recorded yet.
+            // Only failures with a working stream count. A member that is down may have a valid snapshot, and its
+            // absence may not be recorded yet.
             if !replica.is_stalled && streams.open_stream(process).is_some() {
                 replica.failed_comparisons += 1;
             }
@@ -142,12 +159,15 @@ impl InSyncSets {
         }
         replica.failed_comparisons = 0;
         replica.unusable = replica.unusable.union(unrepaired.as_ref().unwrap_or(&slots));
+        // A write may have missed a copy since the last step. One that follows this check is in the log of the resumed
+        // stream, and its reply waits for that.
         let ending = replica.ending_slots().union(&self.node.hub().replication.missed());
         let equal = slots.without(&ending).intersection(&streams.slots(process));
         replica.resumed = replica.resumed.without(&equal);
         replica.detached = replica.detached.without(&equal);
         replica.in_sync = replica.in_sync.union(&equal);
-        // Replies must wait for these copies before the next step lets writes pass (R7).
+        // The next step ends the detachment, which releases the waiting replies. They must wait for these copies by
+        // then (R7).
         self.update_counted();
     }
 

@@ -44,12 +44,14 @@ pub async fn run(node: Arc<Node>) {
     let mut sets = InSyncSets::new(Arc::clone(&node));
     loop {
         sets.follow_tables(&mut tables).await;
+        // Both signals are cleared before the step, so a change during the step ends the next wait.
         copies.mark_unchanged();
         let is_active = *activity.borrow_and_update();
         sets.step();
         let has_work = sets.table.replicas > 0 || !sets.replicas.is_empty();
         let is_at_rest = !is_active && sets.is_settled();
         let next_check = async {
+            // A node at rest sets no timer, so that an idle cluster needs no CPU time for these checks.
             if is_at_rest {
                 tokio::select! {
                     biased;
@@ -61,6 +63,7 @@ pub async fn run(node: Arc<Node>) {
         };
         tokio::select! {
             biased;
+            // A new table comes first, because it may take the slots from a copy or comparison that has just ended.
             changed = tables.changed() => if changed.is_err() { return },
             Some(Ok((process, result))) = sets.copies.join_next() => sets.end_copy(process, result),
             Some(Ok((process, result))) = sets.comparisons.join_next() => sets.end_comparison(process, result),
@@ -134,6 +137,31 @@ impl Replica {
     fn used(&self) -> SlotSet {
         self.in_sync.union(&self.joins).union(&self.proposed).union(&self.resumed)
     }
+
+    /// Checks the relations between its sets. This node owns the `owned` slots.
+    fn assert_consistent(&self, owned: &SlotSet) {
+        debug_assert!(
+            self.in_sync.union(&self.detached).is_subset(owned),
+            "only own slots have in-sync replicas"
+        );
+        debug_assert!(!self.in_sync.intersects(&self.detached), "a copy is either attached or detached");
+        debug_assert!(
+            self.resumed.is_subset(&self.detached),
+            "a resumed copy stays detached until it is compared"
+        );
+        debug_assert!(
+            self.comparing.as_ref().is_none_or(|slots| slots.is_subset(&self.resumed)),
+            "only resumed copies are compared"
+        );
+        debug_assert!(
+            self.in_sync.union(&self.proposed).is_subset(&self.counted),
+            "replies wait for a replica that may be in sync (R6)"
+        );
+        debug_assert!(
+            self.ready.union(&self.waiting).is_subset(&self.counted),
+            "a replica stays ready only while replies wait for it (R7)"
+        );
+    }
 }
 
 impl InSyncSets {
@@ -201,6 +229,8 @@ impl InSyncSets {
             .map(|_| table.owned_slots(id))
             .unwrap_or_default();
         let is_recovery = table.generation != before.generation;
+        // This task does not see every table, so a slot may have left and returned. Only its epoch shows that. A
+        // recovery may go back to an older table, so all slots count as changed then.
         let unchanged = table
             .slots_where(|range| range.epoch <= before.version && !is_recovery)
             .intersection(&owned)
@@ -212,11 +242,14 @@ impl InSyncSets {
         for member in table.owned_ranges(id).flat_map(|range| table.in_sync_members(range)) {
             self.replicas.entry(member.process()).or_default();
         }
+        // Any later decision on a slot voids the last proposal for it. Until then that proposal may still add the
+        // replica, so replies must go on waiting for it.
         let undecided =
             table.slots_where(|range| range.decided_at <= self.proposed_on).intersection(&unchanged);
         for (process, replica) in &mut self.replicas {
             let member = table.current_member(process.id, process.incarnation);
             let own = member.map(|_| owned.clone()).unwrap_or_default();
+            // A stopped member is no current one, but the table keeps its copies in sync.
             let listed = if table.lists(*process) {
                 table.in_sync_slots(process.id).intersection(&owned)
             } else {
@@ -227,6 +260,7 @@ impl InSyncSets {
                 self.node.streams().close(*process);
             }
             replica.detached = replica.detached.intersection(&unchanged).intersection(&listed);
+            // A comparison is void once its copy has left the in-sync members, or its member has stopped again.
             replica.suspend(
                 self.node.streams(),
                 *process,
@@ -237,6 +271,7 @@ impl InSyncSets {
             replica.in_sync = listed.without(&replica.detached);
             replica.proposed = replica.proposed.intersection(&undecided).intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
+            // A copy belongs to one epoch (R5). If it continues in the next one, `update_streams` adopts it again.
             self.node.streams().remove_slots(*process, &changed);
         }
         self.owned = owned;
@@ -251,6 +286,7 @@ impl InSyncSets {
 
     fn plan(&mut self) -> SlotSet {
         let mut plan = self.table.replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
+        // The grouping does not avoid full nodes, so it would plan the refused copies again.
         if self.node.hub().config.load().cluster_announce_replicas && self.out_of_memory.is_empty() {
             plan.group_by_primary();
         }
@@ -270,6 +306,7 @@ impl InSyncSets {
         let now_ns = self.node.clock().mono_ns();
         let avoided = self.out_of_memory.len();
         self.out_of_memory.retain(|_, until_ns| now_ns < *until_ns);
+        // A plan takes milliseconds, so it is kept until the table or the avoided nodes change.
         if self.planned.is_none() || self.out_of_memory.len() < avoided {
             self.planned = Some(self.plan());
         }
@@ -280,6 +317,7 @@ impl InSyncSets {
         for (process, replica) in &mut self.replicas {
             self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));
             update_ready(&self.node, *process, replica);
+            replica.assert_consistent(&self.owned);
         }
         self.compare_copies();
         self.publish_uncopied();
@@ -291,6 +329,8 @@ impl InSyncSets {
     fn update_streams(&mut self) {
         let node = Arc::clone(&self.node);
         let unlogged = node.ownership().unlogged();
+        // The order matters. Detaching needs the progress of streams that `set_replicas` ends. New slots need their log
+        // and their counted replicas before `serve_logged` admits the first write (R16).
         self.detach_copies(&unlogged);
         // An unused stream stays until it has told its node to drop the last copies.
         let is_needed = |process: &NodeProcess, replica: &Replica| {
@@ -309,6 +349,8 @@ impl InSyncSets {
             tokio::spawn(sender::send_changes(Arc::clone(&node), process));
         }
         if !unlogged.all.is_empty() {
+            // If this node has lost its own copy of a slot, the replicas have other keys and must not continue with
+            // them.
             let continued = |(process, replica): (&NodeProcess, &Replica)| {
                 (*process, replica.in_sync.intersection(&unlogged.continued))
             };
@@ -316,6 +358,8 @@ impl InSyncSets {
             node.streams().adopt(&unlogged.all.intersection(&self.owned), &replicas);
         }
         self.update_counted();
+        // A stopped member has no stream, but writes must still find its copies. The result of a comparison must find
+        // the entry that started it, and not a later one with other slots.
         self.replicas.retain(|process, replica| {
             processes.contains(process) || !replica.detached.is_empty() || replica.comparing.is_some()
         });
@@ -337,9 +381,13 @@ impl InSyncSets {
             }
             let attached = streams.slots(*process);
             let mut counted = replica.in_sync.union(&replica.proposed);
+            // Replies wait for this replica although it has lost a copy (R6). A new copy at once would probably be lost
+            // in the same way.
             if !counted.is_subset(&attached) {
                 replica.batches.note_loss(self.node.clock().mono_ns());
             }
+            // A new replica counts before it is proposed (R7). A stalled one need not count, because it will not be
+            // proposed, and it would only delay the replies.
             if !replica.is_stalled {
                 counted = counted.union(&replica.joins.intersection(&attached));
             }
@@ -347,11 +395,14 @@ impl InSyncSets {
             changed =
                 changed.union(&counted.without(&replica.counted)).union(&replica.counted.without(&counted));
             awaited = awaited.union(&counted);
+            // A replica that did not count for a moment may lack a write that was acknowledged in that time.
             let valid = counted.intersection(&attached);
             replica.ready = replica.ready.intersection(&valid);
             replica.waiting = replica.waiting.intersection(&valid);
             replica.counted = counted;
         }
+        // Commands note their writes only while this is set. So it is set as soon as the slots should have replicas,
+        // before the first one counts.
         replication
             .set_active(!awaited.is_empty() || self.table.replicas > 0 && self.table.present().count() > 1);
         let mut nodes: Vec<NodeId> = Vec::new();

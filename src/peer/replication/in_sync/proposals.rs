@@ -18,13 +18,14 @@ impl InSyncSets {
     pub(super) fn propose(&mut self) {
         let now_ns = self.node.clock().mono_ns();
         let missed = self.node.hub().replication.missed();
-        // The replicas of these slots have the only copies.
+        // The replicas of a withheld slot have its only keys, so they stay in sync even without a stream (R18).
         let withheld = self.node.ownership().withheld();
         let mut changes = self.ending_copies(&missed, &withheld);
         let mut is_urgent = !changes.is_empty();
         let lease_ns = self.node.local().lease_ns();
         let renewed_ns = self.node.hub().cluster.router.lease_until_ns().saturating_sub(lease_ns);
-        // The table would take any decision on these slots for the end of their comparison.
+        // The table takes any decision on a slot for the end of its comparison. So planned removals wait for that end,
+        // and so does the proposal of another compared copy.
         let to_compare = self.slots_to_compare();
         for (process, replica) in &self.replicas {
             // If the leader has not answered during the stall either, this node may be the one
@@ -40,11 +41,15 @@ impl InSyncSets {
             let leaves = replica.leaves.without(&to_compare);
             let staying = replica.in_sync.union(&replica.joins).without(&leaves).intersection(&healthy);
             let mut joining = replica.joins.intersection(&replica.ready);
-            // One proposal for all batches keeps the ranges whole.
+            // Compared copies are proposed together after the last batch, because each proposal would split a range.
             if replica.resumed.is_empty() {
                 joining = joining.union(&replica.uncompared.without(&to_compare));
             }
             let joining = joining.intersection(&staying);
+            debug_assert!(
+                joining.is_subset(&replica.counted),
+                "replies wait for a replica before it is proposed (R7)"
+            );
             for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
                 let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
                 changes.push(ReplicaChange { replica, replica_incarnation, joins, slots: slots.to_ranges() });
@@ -53,6 +58,8 @@ impl InSyncSets {
         changes.retain(|change| !change.slots.is_empty());
         let period_ms =
             if is_urgent { PERIOD_MS } else { PERIOD_PER_MEMBER_MS * self.table.members.len() as u64 };
+        // Only one proposal is open at a time, because `proposed_on` has one version. A write that has missed a copy
+        // waits for the proposal, so it skips the pause.
         if changes.is_empty()
             || !self.proposal.is_empty()
             || missed.is_empty() && now_ns < self.proposed_ns + period_ms * 1_000_000
@@ -60,6 +67,7 @@ impl InSyncSets {
             return;
         }
         self.log_lost_replicas();
+        // The proposal may be accepted even if its response is lost, so it is recorded before it is sent.
         for change in changes.iter().filter(|change| change.joins) {
             let replica = self.replicas.entry(change.process()).or_default();
             replica.proposed =
@@ -103,6 +111,8 @@ impl InSyncSets {
 /// Finds the counted slots of which a replica has every acknowledged write. These are the writes from before it was
 /// counted, because replies to all later ones wait for it.
 pub(super) fn update_ready(node: &Node, process: NodeProcess, replica: &mut Replica) {
+    // The positions stay fixed until the replica has reached them. Under steady writes it would never reach the newest
+    // ones.
     if replica.waiting.is_empty() {
         replica.waiting = replica.counted.intersection(&replica.joins).without(&replica.ready);
         replica.ready_at = node.streams().log_positions(&replica.waiting);

@@ -166,6 +166,8 @@ impl ReplicaReceiver {
             return RpcResponse::Refused("the replica does not know this process yet".to_owned());
         };
         let result = match request {
+            // By its earlier table, this node would report the copies of slots that the primary has just taken over as
+            // lost.
             RpcRequest::Attach { table, .. } if *table > self.ownership.table().full_version() => {
                 Err("the replica has an earlier slot table".into())
             }
@@ -221,12 +223,14 @@ impl ReplicaReceiver {
         if primary.last_copy.fetch_max(request.copy, Ordering::Relaxed) >= request.copy {
             return Err("a later copy has begun".into());
         }
+        // A primary sends one copy at a time, so an incomplete earlier one has failed. Its slots are released.
         *incoming = None;
         primary.expected_bytes.store(0, Ordering::Relaxed);
         let from = primary.process.id;
         self.release_copies(primary, &self.ownership.copies_of(from).complete);
         let slots = SlotSet::from_ranges(&request.slots);
         let growth_bytes = self.ownership.copy_growth_bytes(&slots, request.bytes);
+        // The copies from other primaries count, too, or each of them would be admitted into the same free memory.
         if growth_bytes > 0
             && !self.ownership.admits_copies(&slots, growth_bytes.saturating_add(self.expected_bytes()))
         {
@@ -314,13 +318,15 @@ impl ReplicaReceiver {
         copies.stream = stream;
         copies.messages = 0;
         copies.first_missing = 0;
+        // The primary sends an incomplete unit again from its first block.
         copies.units.clear();
         let wanted = SlotSet::from_ranges(slots);
         let kept = SlotSet::from_ranges(kept);
         let from = primary.process.id;
         let present = self.ownership.copies_of(from);
         let last_copy = primary.last_copy.load(Ordering::Relaxed);
-        // Streams and copies share their numbers, so a higher one has overtaken this request.
+        // An incomplete copy stays if the request names it, or if it began after the request was sent. Streams and
+        // copies share their numbers, which shows the latter.
         let copying = if last_copy == copy || last_copy > stream {
             present.followed.without(&present.complete)
         } else {
@@ -330,6 +336,7 @@ impl ReplicaReceiver {
         self.release_copies(primary, &wanted.union(&kept).union(&copying));
         copies.promised = wanted.intersection(&present.complete);
         let (messages, queue) = mpsc::channel(QUEUE_MAX);
+        // The primary checks its credit before it builds a message, so the last one may exceed it.
         let room = Arc::new(Semaphore::new(CREDIT_BYTES + 4 * MESSAGE_BYTES));
         *primary.queue.lock() = Some(StreamQueue { stream, messages, room });
         let applying = Arc::clone(self).apply_stream(Arc::clone(primary), stream, queue);
@@ -351,6 +358,7 @@ impl ReplicaReceiver {
             return Ok(());
         }
         copies.present = self.ownership.copies_of(from);
+        // A copy that has ended because its slot has another owner is no loss for this primary.
         let needed = copies.promised.intersection(&self.ownership.table().owned_slots(from));
         if needed.is_subset(&copies.present.complete) { Ok(()) } else { Err(None) }
     }
@@ -410,10 +418,14 @@ impl ReplicaReceiver {
                 () = self.wait_for_loss(&primary, stream, &mut changes) => false,
             };
             let mut copies = primary.copies.lock().await;
+            // A later stream has opened. It has told the primary which blocks are applied, so these messages will be
+            // sent again.
             if copies.stream != stream {
                 return;
             }
             idle_ms = if has_timed_out { idle_ms + wait_ms } else { 0 };
+            // Without messages, a short timeout only reports the free memory again. In all other cases the stream has
+            // ended: it was idle for too long, its queue has overflowed, or a copy is lost.
             let result = if !messages.is_empty() {
                 self.apply_messages(&mut copies, from, &messages).await
             } else if has_timed_out && idle_ms < STREAM_IDLE_MS {
@@ -446,9 +458,11 @@ impl ReplicaReceiver {
             // If it is lost, the next one has the same, or the primary opens another stream.
             let payload = if is_full { REPLICA_IS_FULL } else { &[] };
             self.rpc.notify(from, &response, payload);
+            // The primary fetches the response if this node cannot connect to it.
             *primary.response.lock() = Some((response, payload));
             primary.has_responded.notify_one();
             if is_refused {
+                // The lock of the copies is free, so the next stream may have its queue in place already.
                 primary.queue.lock().take_if(|queue| queue.stream == stream);
                 return self.end_idle_copies(&primary, stream).await;
             }
@@ -492,6 +506,10 @@ impl ReplicaReceiver {
                 broken.insert(slot);
             }
         }
+        debug_assert!(
+            name_bytes(&copies.missing) <= MISSING_MAX_BYTES,
+            "a response has a bounded list of lost keys"
+        );
         if broken.is_empty() {
             return Ok(());
         }
@@ -508,6 +526,7 @@ impl ReplicaReceiver {
     ) -> Result<(), Refusal> {
         let mut units = Vec::new();
         for (message, sequence) in messages.iter().zip(copies.messages..) {
+            // Messages are lost when a connection breaks, and later changes must not be applied without them (R5).
             if message.sequence != sequence {
                 return Err(Some(PeerError::MissingBlocks));
             }
@@ -536,6 +555,7 @@ impl ReplicaReceiver {
         message: &QueuedBlocks,
         units: &mut Vec<Unit>,
     ) -> Result<(), Refusal> {
+        // A response may be lost, so lost keys are repeated until the primary confirms that it knows them.
         let known = message.known_missing.saturating_sub(copies.first_missing) as usize;
         copies.first_missing += copies.missing.drain(..known.min(copies.missing.len())).count() as u64;
         if !message.payload.is_empty() {
@@ -549,6 +569,7 @@ impl ReplicaReceiver {
                 return Err(Some(PeerError::ReplicationOverload));
             }
             let chunks = match begun {
+                // Most units fit into one part, and need no copy of their bytes.
                 None if ends_unit => vec![message.payload.slice_ref(changes)],
                 begun => {
                     let mut unit = begun.unwrap_or_default();

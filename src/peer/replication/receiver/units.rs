@@ -98,6 +98,7 @@ impl Applier {
     /// Applies units until one fails. Applies none if one has changes of foreign slots.
     async fn apply_in_order(&self, units: Vec<Unit>, outcome: &mut Outcome) -> Result<(), UnitError> {
         let all = slots_of(&units)?;
+        // The claim keeps this node from taking the slots over in the middle of a unit.
         let claim = self.ownership.claim(self.primary, &all, |copies| all.is_subset(&copies.complete));
         let claim = claim.ok_or_else(|| UnitError::Unclaimed(Box::new(all)))?;
         let mut pace = Pace::default();
@@ -105,6 +106,7 @@ impl Applier {
             let slots = slots_of(slice::from_ref(&unit))?;
             let position = (unit.shard, unit.block);
             let lost_keys = self.apply_unit(&claim, unit, &slots, &mut pace).await;
+            // A part of the unit may be applied, so these copies must never be served.
             if matches!(lost_keys, Err(UnitError::Import(_))) {
                 self.ownership.discard_copies(&slots);
             }

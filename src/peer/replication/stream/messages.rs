@@ -27,15 +27,19 @@ impl Stream {
         }
         let mut message = SentMessage { sent_ns: now_ns, bytes: 0, blocks: Vec::new() };
         let start = payload.len();
+        // The position of its shard is already behind this block, so later blocks would overtake its rest.
         if let Some((shard, reader)) = self.split_block.take() {
             self.add_block(keyspace, shard, reader, payload, &mut message.blocks);
         }
         let shards = self.shards.len();
+        // Each message begins behind the last shard of the one before, or a busy shard would starve the later ones.
         for shard in (self.first_shard..self.first_shard + shards).map(|number| number % shards) {
             if payload.len() >= MESSAGE_BYTES {
                 break;
             }
             self.add_blocks(keyspace, shard, sealed[shard], payload, &mut message.blocks);
+            // The log has dropped blocks that the replica needs. The next stream sends the blocks of this message
+            // again.
             if !self.is_open {
                 return false;
             }
@@ -43,6 +47,8 @@ impl Stream {
         }
         let is_idle = self.in_flight.is_empty();
         if payload.len() == start {
+            // These blocks have no changes for the replica, so they need no message. But they must not count before the
+            // messages in flight, because a block number stands for all earlier blocks, too.
             match self.in_flight.back_mut() {
                 Some(last) => last.blocks.append(&mut message.blocks),
                 None => self.count_applied(&message.blocks),
@@ -51,8 +57,10 @@ impl Stream {
             if !is_idle || now_ns < self.sent_ns + KEEPALIVE_MS * 1_000_000 {
                 return false;
             }
+            // The message is a heartbeat, and its blocks have been counted above.
             message.blocks.clear();
         }
+        // A replica that had everything has not stalled, however long ago its last response was.
         if std::mem::take(&mut self.is_caught_up) {
             self.progress_ns = now_ns;
         }
@@ -106,6 +114,7 @@ impl Stream {
         payload: &mut Vec<u8>,
         ends: &mut Vec<(u8, u64)>,
     ) {
+        debug_assert!(self.split_block.is_none(), "a split block ends its message");
         let start = payload.len() + PART_HEAD_BYTES;
         payload.resize(start, 0);
         let select =
@@ -119,6 +128,7 @@ impl Stream {
         self.split_block = (!is_complete).then_some((shard, reader));
         let position = &mut self.shards[shard];
         position.next = number + 1;
+        // The end of a unit is sent even without changes, or the replica would never apply the parts that it has.
         if payload.len() > start || ends_unit && position.is_unit_open {
             position.is_unit_open = !ends_unit;
             let head = BlockPart { shard: shard as u8, ends_unit, number, changes: &payload[start..] }.head();
@@ -126,6 +136,7 @@ impl Stream {
         } else {
             payload.truncate(start - PART_HEAD_BYTES);
         }
+        // The replica applies whole units only, so a block within one does not count as applied.
         if ends_unit {
             ends.push((shard as u8, number));
         }
@@ -134,6 +145,8 @@ impl Stream {
     /// Records that the replica has applied the first `messages` messages of this stream.
     pub fn record_applied(&mut self, messages: u64, credit: usize, now_ns: u64) {
         let first = self.next_sequence - self.in_flight.len() as u64;
+        // A response counts all messages of the stream, so it makes up for a lost one, and a repeated one changes
+        // nothing.
         for _ in first..messages.min(self.next_sequence) {
             let Some(message) = self.in_flight.pop_front() else { break };
             self.in_flight_bytes -= message.bytes;
@@ -142,12 +155,17 @@ impl Stream {
             self.is_caught_up = self.in_flight.is_empty();
             self.is_excused = false;
         }
+        debug_assert!(
+            !self.in_flight.is_empty() || self.in_flight_bytes == 0,
+            "each message returns its credit"
+        );
         self.credit = credit;
     }
 
     fn count_applied(&mut self, blocks: &[(u8, u64)]) {
         for &(shard, number) in blocks {
             let position = &mut self.shards[usize::from(shard)];
+            debug_assert!(number < position.next, "only a block that was sent is acknowledged");
             position.applied = position.applied.max(number);
             self.report_applied(usize::from(shard));
         }

@@ -131,17 +131,23 @@ impl Stream {
     /// Opens a stream with this number. The replica has copies of these slots, and has applied these blocks.
     pub fn open(&mut self, number: u64, slots: &SlotSet, blocks: &[(u8, u64)], credit: usize) {
         self.close();
+        // The replica has lost copies for which replies may wait. No block counts until `set_counted` has found their
+        // shards.
         if !self.slots.is_subset(slots) {
             self.lacking = ShardSet::ALL;
         }
         self.slots = self.slots.intersection(slots);
         for &(shard, applied) in blocks {
             if let Some(position) = self.shards.get_mut(usize::from(shard)).filter(|known| known.next != 0) {
+                // The replica may have applied blocks whose response was lost, and must not get them twice. It does not
+                // know of blocks without changes for it, so its number may also be lower. It cannot have a block that
+                // was not sent.
                 position.applied = position.applied.max(applied.min(position.next - 1));
             }
         }
         for position in self.shards.iter_mut().filter(|known| known.next != 0) {
             position.next = position.applied + 1;
+            // The replica drops its incomplete units when a stream opens.
             position.is_unit_open = false;
         }
         for shard in 0..self.shards.len() {
@@ -165,6 +171,7 @@ impl Stream {
         let used = keyspace.shard_map().shards_of(self.slots.iter());
         for (shard, position) in self.shards.iter_mut().enumerate() {
             if !used.contains(shard) {
+                // These two may belong to a first copy whose slots have not joined yet.
                 let ShardPosition { held, repaired_by, .. } = *position;
                 *position = ShardPosition { held, repaired_by, ..ShardPosition::default() };
             }
@@ -173,6 +180,7 @@ impl Stream {
 
     /// Holds the blocks of a shard from `first` on, until [`Stream::join`] or [`Stream::release`].
     pub fn hold(&mut self, shard: usize, first: u64) {
+        debug_assert!(first > 0, "blocks are numbered from 1");
         self.shards[shard].held = Some(first);
     }
 
@@ -186,6 +194,8 @@ impl Stream {
     /// Adds slots of which the replica has a copy up to the held blocks. Returns false while earlier blocks are
     /// missing there.
     pub fn join(&mut self, slots: &SlotSet) -> bool {
+        // Earlier blocks may have changes of the joining slots, logged for another replica. The copy includes these. If
+        // the slots joined while such a block can still be sent, the replica would apply its changes twice.
         let is_missing = |position: &ShardPosition| {
             position.held.is_some_and(|first| position.next != 0 && position.applied + 1 < first)
         };
@@ -212,6 +222,7 @@ impl Stream {
         for (shard, first) in first {
             let position = &mut self.shards[shard];
             if position.next == 0 {
+                // A first copy in this shard may need the log from an earlier block on.
                 position.next = position.held.unwrap_or(first).min(first);
                 position.applied = position.next - 1;
             }
@@ -222,6 +233,8 @@ impl Stream {
 
     /// Time since some block was sealed that the replica has not applied. It is as exact as the calls are frequent.
     pub fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
+        // The checkpoint moves only when the replica has reached it. So a replica that makes steady progress, but less
+        // than the primary, shows a growing lag.
         if self.has_applied(&self.checkpoint.0) {
             self.checkpoint = (sealed.iter().map(|end| end.saturating_sub(1)).collect(), now_ns);
         }
@@ -302,6 +315,9 @@ impl Stream {
     /// Reports the last applied block of a shard, unless the replica lacks keys there.
     fn report_applied(&mut self, shard: usize) {
         let ShardPosition { next, applied, repaired_by, .. } = self.shards[shard];
+        // A report releases replies in all slots of the shard. It must wait while the replica could take one of them
+        // over without a key, or with an old copy.
+        debug_assert!(next == 0 || applied < next, "a block is applied only after it was sent");
         if next != 0 && applied >= repaired_by && !self.lacking.contains(shard) {
             self.applied.push((shard as u8, applied));
         }

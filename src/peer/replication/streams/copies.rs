@@ -13,6 +13,8 @@ impl ReplicaStreams {
     /// The lock that a first copy to a node holds.
     pub fn copy_turn(&self, to: NodeId) -> Arc<AsyncMutex<()>> {
         let turns = &mut self.state.lock().copy_turns;
+        // A lock that no copy holds or awaits is dropped, so the map does not grow with each node that has ever been a
+        // replica.
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(to).or_default())
     }
@@ -21,7 +23,8 @@ impl ReplicaStreams {
     pub fn begin_copy(&self, to: NodeProcess) -> u64 {
         let mut state = self.state.lock();
         let number = state.next_number();
-        state.copies.insert(to.id, number);
+        let earlier = state.copies.insert(to.id, number);
+        debug_assert!(earlier.is_none(), "first copies to one node take turns");
         number
     }
 
@@ -35,6 +38,9 @@ impl ReplicaStreams {
         hand_to_log: impl FnOnce() -> Option<u64>,
     ) -> bool {
         let mut state = self.state.lock();
+        // The log begins under the lock of the streams. Otherwise its first block could be sealed and released before
+        // the stream holds it.
+        debug_assert!(state.copies.contains_key(&to.id), "blocks are held only during a first copy");
         let Some(first) = hand_to_log() else { return false };
         self.with_locked_stream(&mut state, to, |(stream, ..)| stream.hold(shard, first));
         state.joining.insert(to.id, slots.clone());

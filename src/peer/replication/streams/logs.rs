@@ -69,16 +69,19 @@ impl ReplicaStreams {
         let keyspace = &self.hub.keyspace;
         self.note_time(&mut state);
         let StreamsState { streams, sealed, backlog, unreleased, .. } = &mut *state;
-        // Applied blocks are released here, too.
+        // Shards without new changes are visited, too, as long as they have blocks to release.
         let shards = shards | *unreleased;
         let mut unsealed = UnsealedShards::default();
         let mut has_changes = false;
         for shard in shards {
+            // Waiting for one shard would delay the replication of all others. In a reserved shard a script is under
+            // way, and a block would end in the middle of its changes.
             let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
             let Some(mut guard) = guard.filter(|_| !keyspace.is_reserved(shard)) else {
                 unsealed.reserved.insert(shard);
                 continue;
             };
+            // Encoding a large collection here would keep the lock of all streams for too long.
             if guard.seal_cost() > SealCost::Low {
                 unsealed.long.insert(shard);
             } else if guard.seal().is_some_and(|block| !block.ends_unit) {
@@ -96,7 +99,8 @@ impl ReplicaStreams {
             backlog[shard] = guard.backlog_bytes();
             let is_too_long = backlog.iter().sum::<usize>() > keyspace.backlog_bytes_max();
             if is_too_long && backlog.iter().all(|bytes| *bytes <= backlog[shard]) {
-                // Only the slowest replica loses its copies.
+                // The shard with the largest backlog drops the blocks that only its slowest replica needs. That replica
+                // loses its copies, and the others keep theirs.
                 let others = streams.values().filter_map(|(stream, _)| stream.first_needed(shard));
                 guard.release_blocks(others.filter(|first| *first > needed).min().unwrap_or(end));
                 backlog[shard] = guard.backlog_bytes();
@@ -120,6 +124,7 @@ impl ReplicaStreams {
         let due = state.history.due_blocks(now_ns);
         let is_backlog_long = state.backlog.iter().sum::<usize>()
             > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_SHARE;
+        // A replica that is still receiving its first copy does not count, and must not slow the clients.
         let lags = |stream: &Stream| {
             !stream.counted.is_empty()
                 && (is_backlog_long || !stream.has_applied(due) || !stream.counted.is_subset(&stream.slots))
@@ -152,6 +157,7 @@ impl ReplicaStreams {
     pub(super) fn end_unused_logs(&self, state: &mut StreamsState) {
         let StreamsState { streams, joining, logged, awaited, .. } = state;
         let used = streams.values().map(|(stream, _)| &stream.slots).chain(joining.values());
+        // Replies still wait for a replica that has lost its copy (R6), and they need positions in the log for that.
         let mut unused = logged.without(awaited);
         for slots in used {
             unused = unused.without(slots);

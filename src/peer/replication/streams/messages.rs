@@ -34,6 +34,8 @@ impl ReplicaStreams {
         self.with_locked_stream(&mut state, to, |(current, ..)| {
             current.close();
             current.opening = stream;
+            // The replica drops the copies that the request does not name. But a counted one may be about to become in
+            // sync, and a joining one may be complete already.
             let kept = current.counted.union(&joining).to_ranges();
             (stream, RpcRequest::Attach { stream, slots: current.slots.to_ranges(), kept, copy, table })
         })
@@ -47,7 +49,8 @@ impl ReplicaStreams {
         // Blocks do not count as applied before these keys have arrived.
         self.repair(to, missing);
         self.with_stream(to, |(stream, ..)| {
-            // The response knows nothing of slots that were added since the request.
+            // If the stream was closed since the request, its slots may have changed. The response knows nothing of
+            // added ones, so they would count as lost.
             if stream.opening == number {
                 stream.open(number, &slots, blocks, credit);
                 stream.forget_unused_shards(&self.hub.keyspace);
@@ -79,6 +82,7 @@ impl ReplicaStreams {
         let now_ns = self.note_time(&mut state);
         self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
             let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
+            // A message or its response may have been lost. The next stream finds out where to continue.
             if stream.awaits_response_since().is_some_and(is_overdue) {
                 stream.close();
                 return false;
@@ -123,6 +127,7 @@ impl ReplicaStreams {
             }
             // Clients must be refused before the replies that wait for these messages make them send more.
             self.hub.replication.set_full(from.id, payload == REPLICA_IS_FULL);
+            // The replica repeats its lost keys until a message confirms them, and each must be sent only once.
             let end = first_missing.saturating_add(missing.len() as u64);
             let known = stream.known_missing;
             stream.known_missing = known.max(end);

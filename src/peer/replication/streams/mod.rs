@@ -127,6 +127,7 @@ impl ReplicaStreams {
     fn note_time(&self, state: &mut StreamsState) -> u64 {
         let now_ns = self.hub.clock.mono_ns();
         let paused_ns = now_ns.saturating_sub(std::mem::replace(&mut state.seen_ns, now_ns));
+        // Streams at rest take no steps, so a long time since the last one is no sign of a suspension.
         if paused_ns > SUSPENDED_MS * 1_000_000 && *self.is_active.borrow() {
             for (stream, _) in state.streams.values_mut() {
                 stream.excuse(paused_ns, now_ns);
@@ -143,6 +144,8 @@ impl ReplicaStreams {
         state.streams.retain(|id, (stream, wake)| {
             let is_current = replicas.contains(&NodeProcess { id: *id, incarnation: stream.incarnation });
             if !is_current {
+                // The next process of this node must not inherit the progress. The task of the stream is woken so that
+                // it ends.
                 self.hub.replication.forget(*id);
                 wake.notify_one();
             }
@@ -182,6 +185,7 @@ impl ReplicaStreams {
         let (stream, wake) =
             streams.get_mut(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
         let result = with((stream, sealed, wake));
+        // Progress is reported under the lock, so a late report cannot follow the `forget` of its node.
         let applied = stream.take_applied();
         if !applied.is_empty() {
             self.progress.notify_waiters();
@@ -246,6 +250,8 @@ impl ReplicaStreams {
         let is_changed = self.with_stream(to, |(stream, _, wake)| {
             let is_changed = stream.slots.intersects(removed);
             if is_changed {
+                // Only the request that opens a stream names its slots, so the replica learns of this from the next
+                // one.
                 stream.remove_slots(&self.hub.keyspace, removed);
                 stream.close();
                 wake.notify_one();
@@ -263,6 +269,7 @@ impl ReplicaStreams {
         let mut state = self.state.lock();
         let now_ns = self.note_time(&mut state);
         let is_stalled = self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
+            // A replica that has everything cannot make progress, and must not count as stalled for that.
             if !*self.is_active.borrow() || stream.is_open && !stream.is_behind(sealed) {
                 stream.progress_ns = now_ns;
             }

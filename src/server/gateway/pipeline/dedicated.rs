@@ -90,6 +90,8 @@ impl Pipeline {
         if let Some(gateway) = context.session.gateway_mut() {
             gateway.remote_watched_slot = Some(slot);
         }
+        // WATCH has no error for this. The client learns of it from EXEC, and repeats its transaction as after any
+        // conflict.
         if watch.broken {
             reply.ok();
             return true;
@@ -122,6 +124,8 @@ impl Pipeline {
         let watch = self.watch.take();
         let has_lost_watch = watch.is_none() && context.session.remote_watched_slot().is_some();
         transaction::discard(&context.worker.hub, context.session);
+        // Keys that were watched on another node or on a lost upstream may have changed without notice. EXEC then fails
+        // as it does after a change, because clients know how to handle that.
         let Some(watch) = watch else {
             if has_local_watch || has_lost_watch {
                 return reply.null_array();
@@ -144,6 +148,7 @@ impl Pipeline {
             part.is_cached = self.caches_keys;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }
+        // Dropping the upstream now would close it, and fail the transaction.
         self.exec_upstream = Some(upstream);
         self.enqueue(context, reply, PendingRequest { kind: RequestKind::ExecAfterWatch, ..exec });
         self.barrier = true;
@@ -162,6 +167,7 @@ impl Pipeline {
             part.state = denied;
             return;
         }
+        // An upstream to a former owner is dropped here, which also ends any wait there.
         let known = self.dedicated.take().filter(|dedicated| dedicated.matches(key));
         let dedicated = known
             .unwrap_or_else(|| Box::new(DedicatedUpstream::open(context.upstreams, &self.notifier, key)));

@@ -52,6 +52,7 @@ impl Pipeline {
         let writes = self.pending.iter().filter(|request| request.writes);
         let mut kept_slots: SlotSet =
             writes.flat_map(|request| &request.parts).filter_map(RequestPart::slot).collect();
+        // The order is reversed, because a read can be withdrawn only if all later requests of its slot can.
         for request in self.pending.iter_mut().rev() {
             for part in &mut request.parts {
                 let Some(slot) = part.slot() else { continue };
@@ -100,6 +101,7 @@ impl Pipeline {
         let account = Rc::clone(&self.notifier.account);
         let copies_replies = self.notifier.copies_replies.get();
         spawn_local(async move {
+            // The replies of the detour must wake this task, and not that of the client.
             let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             let notifier = ReplyNotifier::new(waker, account);
             notifier.copies_replies.set(copies_replies);
@@ -164,6 +166,8 @@ impl Detour {
             }
         }
         match outcome {
+            // Only a primary that cannot answer is replaced. After another refusal the slot is moving or busy, and the
+            // retry finds its owner.
             CallOutcome::Unsent | CallOutcome::Lost | CallOutcome::Refused(Refusal::ClusterDown) => {
                 self.ask_replicas().await.map_or(outcome, CallOutcome::Reply)
             }
@@ -189,6 +193,7 @@ impl Detour {
             sleep(CHECK).await;
             let view = self.pool.hub.cluster.router.view();
             let owner = view.owner(self.slot).filter(|owner| owner.is_present());
+            // The client has left if this task has the last reference to the call.
             if owner.map(Member::process) != Some(self.primary) || Rc::strong_count(&self.call) == 1 {
                 return CallOutcome::Unsent;
             }
@@ -220,6 +225,8 @@ impl Detour {
             }
         }
         let answer = answer?;
+        // The witnesses are asked after the answer. An earlier statement would not rule out that the replica was
+        // removed before it answered (R19).
         let audience = if needs_each { Audience::Members } else { Audience::Voters };
         timeout(self.pool.patience(), self.confirm(&view.table, audience)).await.ok()??;
         increment(&hub.cluster.gateway.replica_reads);

@@ -66,12 +66,14 @@ impl Pipeline {
         if front.asks_to_wait {
             return may_wait && self.block_for_fill(context, proto);
         }
+        // The client has not asked for a wait under GUARD, so that wait must not delay its later requests.
         let may_wait = may_wait && is_last;
         if !may_wait && self.fill_poll.is_none() {
             return false;
         }
         context.worker.refresh_now();
         let now_ms = context.worker.state.now_ms;
+        // A later write must not run before the last repetition, which would return its value.
         self.barrier = true;
         let repeated = front.parts.iter().filter(|part| is_provisional(part));
         let repeated_bytes: usize =

@@ -211,6 +211,8 @@ impl Pipeline {
         self.high_watermark_bytes = if pause_bytes == 0 { usize::MAX } else { pause_bytes as usize };
         if self.has_pending() {
             self.mark = Some(reply.mark());
+            // After a new table or a refusal, a pending request may have to be sent again, and a new one could overtake
+            // it.
             self.barrier |= hub.cluster.router.view_version() != self.view_version
                 || refusal_acks(hub) != self.refusal_acks;
         }
@@ -228,6 +230,7 @@ impl Pipeline {
     #[inline]
     pub fn record_local(&mut self, session: &Session) {
         self.local_requests += 1;
+        // The request has ended the watch, as UNWATCH does. Dropping the upstream ends it at the other node, too.
         if session.remote_watched_slot().is_none() && self.watch.is_some() {
             self.watch = None;
         }
@@ -258,6 +261,7 @@ impl Pipeline {
     ) -> bool {
         let view = self.current_view(context.worker);
         let plan = plan(&view, context.worker.state.config(), context.session, args, slot);
+        // Each protocol version has upstreams of its own, and there is no order between two upstreams.
         let must_be_first = plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
         if must_be_first && self.wait_until_drained() {
             return false;
@@ -277,6 +281,7 @@ impl Pipeline {
             feed_monitors_forwarded(context.worker, context.session, args);
         }
         let accepted = self.start(context, reply, plan, args, raw);
+        // CLIENT CACHING holds for the next command, or for the whole of a transaction.
         if accepted && context.session.transaction.is_none() {
             context.session.caching.has_override = false;
         }
@@ -302,6 +307,10 @@ impl Pipeline {
         raw: Option<&[u8]>,
     ) -> bool {
         let is_exclusive = plan.is_exclusive();
+        debug_assert!(
+            !is_exclusive || self.pending.is_empty(),
+            "an exclusive request starts when all others are done"
+        );
         match plan {
             GatewayPlan::Forward { slot, writes, is_script, asks_to_wait } => {
                 let mut part = RequestPart::new(
@@ -315,6 +324,7 @@ impl Pipeline {
                 }
                 let request = PendingRequest::single(request_kind(is_script), part, writes);
                 self.send_request(context, reply, PendingRequest { asks_to_wait, ..request });
+                // The request may turn into a blocking command, which must be the only pending one.
                 self.barrier |= asks_to_wait;
                 true
             }
@@ -394,6 +404,7 @@ impl Pipeline {
         reply: &mut Reply,
         mut request: PendingRequest,
     ) {
+        // Merging copies the replies, and the room of the client must allow for that.
         if request.merge != MergeRule::AsIs {
             self.notifier.copies_replies.set(true);
         }
@@ -428,6 +439,7 @@ impl Pipeline {
 
     /// Arranges the retry of a part that could not be sent.
     fn retry_unsent(&mut self) {
+        // No upstream will report this part as failed. Later requests wait, or they would overtake it.
         self.notifier.has_failures.set(true);
         self.barrier = true;
         self.schedule_retry();
@@ -441,6 +453,7 @@ impl Pipeline {
         request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
         request.deferred_output = Reply::new(reply.proto());
         self.defer_output(reply);
+        // The oldest pending request sets these values, because any change since then may concern it.
         if self.pending.is_empty() {
             self.view_version = self.view.as_ref().map_or(0, |view| view.version);
             self.refusal_acks = refusal_acks(&context.worker.hub);
@@ -494,12 +507,15 @@ impl Pipeline {
     ) -> bool {
         part.tried_ms = context.worker.state.now_ms;
         let member = part.target.member(view).filter(|member| member.is_present());
+        // A redirect is newer than the table of this node, so it holds even if that table names this node.
         let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
         if is_local && *kind == RequestKind::Plain {
             if let Some(done) = run_locally(context, proto, part, &self.notifier) {
                 part.state = PartState::Done(done);
                 return true;
             }
+            // A script may hold the slot. The retry then takes a link to this node, on which it can wait for the end of
+            // the script.
             if context.worker.hub.keyspace.has_reservations() {
                 *kind = RequestKind::Script;
             }
@@ -509,6 +525,7 @@ impl Pipeline {
         let kind = *kind;
         let Some(address) = part.moved_to.take().or_else(|| member.map(|member| member.peer_address)) else {
             if let Some(slot) = part.slot() {
+                // A database has no owner before its first use.
                 context.worker.hub.cluster.request_placement(slot);
             }
             return false;
@@ -520,6 +537,7 @@ impl Pipeline {
             self.send_watch(context, key, part);
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
+            // The upstream may never have room again. An unsent part can still go to the next owner, or take a detour.
             if upstream.is_jammed(self.backlog_bytes) {
                 part.state = PartState::Unsent;
                 return false;
@@ -538,6 +556,7 @@ impl Pipeline {
         if kind != RequestKind::Script {
             return pool.shared_upstream(key);
         }
+        // The pending scripts of a client for one node share an upstream, which keeps their order.
         self.script_upstreams.retain(|upstream| !upstream.is_closed());
         if let Some(upstream) = self.script_upstreams.iter().find(|upstream| upstream.key() == key) {
             return Rc::clone(upstream);
@@ -562,12 +581,14 @@ impl Pipeline {
         if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
         }
+        // This comes before the retries, which would hold or fail the reads that a replica can answer.
         if self.notifier.has_overdue.take() || self.notifier.has_failures.get() {
             self.withdraw_reads(context);
         }
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
             self.retry_or_fail(context, out.proto(), fired);
         }
+        // Only the first request may reply, and it stays first until its last round, wave or repetition.
         while let Some(front) = self.pending.front_mut() {
             if !front.collect_replies() {
                 break;
@@ -611,6 +632,7 @@ impl Pipeline {
             }
             self.end_block();
             self.exec_upstream = None;
+            // With a timer, the next request may be waiting for room in an upstream, and would only fail again at once.
             if self.timer.is_none() {
                 self.stalled = false;
             }

@@ -41,6 +41,7 @@ impl Pipeline {
         let mut retry_later = false;
         let mut failed_slots = SlotSet::default();
         let mut pending = mem::take(&mut self.pending);
+        // This comes first, because the loop below takes the outcomes that it needs.
         fail_overtaken_reads(context.worker, pending.iter_mut());
         for request in &mut pending {
             let policy = RetryPolicy {
@@ -55,7 +56,8 @@ impl Pipeline {
                 let mut waits_for_script = false;
                 let outcome = match &part.state {
                     PartState::Done(_) => continue,
-                    // An earlier request of the slot comes first, unless that one has failed.
+                    // The part waits for an earlier one of its slot. If that one has just failed for good, this one is
+                    // judged now, too.
                     PartState::Deferred if !part.slot().is_some_and(|slot| failed_slots.contains(slot)) => {
                         continue;
                     }
@@ -68,6 +70,8 @@ impl Pipeline {
                     outcome => {
                         waits_for_script = matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy));
                         if waits_for_script {
+                            // A script holds the slot. The retry waits for it at the other node, which it must not do
+                            // on a shared upstream.
                             request.kind = RequestKind::Script;
                         }
                         self.record_failure(request.kind, part, &outcome, now_ms);
@@ -85,6 +89,7 @@ impl Pipeline {
             }
             skip_absent_nodes(&view, request);
         }
+        // A new request could overtake one that is sent again.
         self.barrier = true;
         if retry_later && !fired {
             self.schedule_retry();
@@ -105,6 +110,8 @@ impl Pipeline {
     ) {
         match (kind, &mut self.watch, &self.remote_block) {
             (RequestKind::Watch, Some(watch), _) => {
+                // The keys of earlier WATCH commands were watched on the failed upstream, so EXEC could miss their
+                // changes.
                 watch.upstream = None;
                 watch.broken |= watch.has_earlier_keys;
             }
@@ -135,6 +142,8 @@ impl Pipeline {
             for part in &mut request.parts {
                 let slot = part.slot();
                 if matches!(part.state, PartState::Unsent | PartState::Deferred) {
+                    // The earlier part may be refused again, or be on its way to another node. This one would then run
+                    // before it.
                     if slot.is_some_and(|slot| unfinished_slots.contains(slot)) {
                         part.state = PartState::Deferred;
                         self.has_deferred = true;

@@ -17,6 +17,8 @@ impl Pipeline {
         let kept_bytes = self.deferred_bytes + notifier.buffered_bytes.get();
         let expected_bytes = requests.saturating_mul(notifier.expected_reply_bytes.get());
         let room_bytes = expected_bytes.max(requests * GATEWAY_REPLY_ROOM_BYTES);
+        // The size of a reply is unknown until it arrives, so the last condition uses an estimate. It allows some
+        // requests in any case, or a few large replies would end all pipelining.
         requests >= GATEWAY_PENDING_MAX
             || kept_bytes > self.high_watermark_bytes
             || notifier.account.bytes().saturating_add(room_bytes) > self.backlog_bytes

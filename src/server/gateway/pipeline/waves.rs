@@ -20,6 +20,7 @@ impl Pipeline {
         increment(&context.worker.hub.cluster.gateway.split_transactions);
         transaction::discard(&context.worker.hub, context.session);
         let parts = waves.pop_front().into_iter().flatten().map(RequestPart::from).collect();
+        debug_assert!(self.pending.is_empty(), "the waves belong to the first pending request");
         self.later_waves = waves;
         self.send_request(
             context,
@@ -38,13 +39,14 @@ impl Pipeline {
         let Some(request) = self.pending.front_mut() else { return false };
         let replication = &context.worker.hub.replication;
         for awaited in request.parts.iter_mut().filter_map(|part| part.awaited.as_deref_mut()) {
-            // As a held reply, the transaction must survive an election.
+            // The lease may be missing only for an election, which must not close the connection of a gateway client.
             if context.worker.awaits_lease() {
                 context.worker.hub.cluster.wake_when_resumed(&context.session.client);
                 return true;
             }
             let are_applied = awaited.are_applied(replication, &context.session.client);
-            // Read last: after a failover, no replica is left, and all writes count as applied.
+            // The failovers are read after the progress. A failover leaves no replica to wait for, so all writes would
+            // count as applied.
             self.lease_expired |= awaited.failovers != replication.failovers() || !context.worker.is_leased();
             if !are_applied || self.lease_expired {
                 return true;
@@ -58,6 +60,7 @@ impl Pipeline {
     pub(super) fn send_next_wave(&mut self, context: &mut GatewayContext<'_>, proto: Proto) -> bool {
         let Some(wave) = self.later_waves.pop_front() else { return false };
         let Some(mut request) = self.pending.pop_front() else { return false };
+        // Later commands must not take effect without the earlier ones.
         if !request.parts.iter().filter_map(RequestPart::reply).all(has_part_run) {
             self.later_waves.clear();
             self.pending.push_front(request);
