@@ -89,9 +89,16 @@ impl ServerConnection {
 
     /// Sends a command without reading a reply.
     pub fn send_command<W: AsRef<[u8]>>(&mut self, words: &[W]) -> anyhow::Result<()> {
-        let mut request = Vec::new();
-        OwnedArgs::from_slices(words).as_args().encode_into(&mut request);
-        self.send(&request)
+        self.send_commands(&[words])
+    }
+
+    /// Sends commands in one write, without reading their replies.
+    pub fn send_commands<W: AsRef<[u8]>>(&mut self, commands: &[impl AsRef<[W]>]) -> anyhow::Result<()> {
+        let mut requests = Vec::new();
+        for words in commands {
+            OwnedArgs::from_slices(words.as_ref()).as_args().encode_into(&mut requests);
+        }
+        self.send(&requests)
     }
 
     /// Sends encoded requests.
@@ -176,7 +183,11 @@ impl Read for ServerConnection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &self.received[self.used..] {
             [] => self.stream.read(buffer),
-            mut unused => unused.read(buffer).inspect(|read| self.used += read),
+            mut unused => {
+                let read = unused.read(buffer)?;
+                self.used += read;
+                Ok(read)
+            }
         }
     }
 }
@@ -212,7 +223,9 @@ pub fn fields_of(text: &str) -> Fields {
 
 /// Decodes a complete RESP2 reply. Returns `None` if it is invalid or nested too deeply.
 pub fn decode_reply(reply: &[u8]) -> Option<OwnedFrame> {
-    is_nesting_within(reply, REPLY_LEVELS_MAX).then_some(())?;
+    if !is_nesting_within(reply, REPLY_LEVELS_MAX) {
+        return None;
+    }
     decode(reply).ok().flatten().map(|(frame, _)| frame)
 }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use rustls::{ClientConnection, StreamOwned};
 use url::Url;
 
@@ -94,7 +94,7 @@ impl ServerUrl {
             host: Some(host).filter(|host| !host.is_empty()),
             port: url.port(),
             user: Some(unescape(user)?).filter(|user| !user.is_empty()),
-            password: Some(unescape(password)?).filter(|_| !credentials.is_empty()),
+            password: if credentials.is_empty() { None } else { Some(unescape(password)?) },
             database: match url.path().strip_prefix('/') {
                 None | Some("") => None,
                 Some(number) => Some(number.parse().ok()?),
@@ -112,7 +112,8 @@ impl ServerTarget {
     /// The expected form. The text never repeats the password.
     pub fn from_url(url: &str, timeout: Duration) -> anyhow::Result<(Self, Option<u64>)> {
         let url = ServerUrl::parse(url)?;
-        let host = url.host.filter(|_| !url.has_settings).context(URL_FORM)?;
+        ensure!(!url.has_settings, URL_FORM);
+        let host = url.host.context(URL_FORM)?;
         let port = url.port.unwrap_or(DEFAULT_PORT);
         let endpoint = if url.uses_tls { Endpoint::Tls(host, port, None) } else { Endpoint::Tcp(host, port) };
         let user = url.user.unwrap_or_default();
@@ -219,7 +220,10 @@ impl Endpoint {
 fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let mut stream = Err(io::Error::other("no address"));
     for address in resolve_blocking(host).map_err(io::Error::other)? {
-        stream = stream.or_else(|_| TcpStream::connect_timeout(&SocketAddr::new(address, port), timeout));
+        stream = TcpStream::connect_timeout(&SocketAddr::new(address, port), timeout);
+        if stream.is_ok() {
+            break;
+        }
     }
     let stream = stream?;
     stream.set_nodelay(true)?;

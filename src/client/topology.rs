@@ -68,7 +68,10 @@ impl Topology {
     fn ask_in_turn(seeds: &[ServerTarget], wants_databases: bool) -> anyhow::Result<Self> {
         let mut found = Err(anyhow!("no server is named"));
         for seed in seeds {
-            found = found.or_else(|_| Self::ask(seed, wants_databases));
+            found = Self::ask(seed, wants_databases);
+            if found.is_ok() {
+                break;
+            }
         }
         found
     }

@@ -120,7 +120,7 @@ impl<'a> Builder<'a> {
             }
             Effect::Replaced { name, text, caveat } => {
                 self.store(param::find(name).expect("a parameter of Larder"), setting, &text)?;
-                if let Some(caveat) = caveat.filter(|_| is_final) {
+                if is_final && let Some(caveat) = caveat {
                     self.startup.warnings.push(format!("{place} is taken as `{name} {text}`; {caveat}"));
                 }
             }
@@ -186,8 +186,10 @@ impl<'a> Builder<'a> {
         disk::complete(config, dialect, &startup.explicit, append_only.request.is_some());
         check(config)?;
         let has_other_listener = config.tls_port != 0 || !config.unixsocket.is_empty();
-        if let Some(port) = setting_of("port")
-            .filter(|_| dialect == Dialect::Redis && config.port == 0 && !has_other_listener)
+        if dialect == Dialect::Redis
+            && config.port == 0
+            && !has_other_listener
+            && let Some(port) = setting_of("port")
         {
             let why = "with 0, the server would listen nowhere; name a port, or set unixsocket or tls-port";
             return Err(SettingError::new(why).at(port.place()));
@@ -195,7 +197,9 @@ impl<'a> Builder<'a> {
         if let Some(file) = setting_of("requirepass-file") {
             config.requirepass.read(&config.requirepass_file).map_err(|why| why.at(file.place()))?;
         }
-        if let Some(databases) = setting_of("databases").filter(|_| !config.is_clustered()) {
+        if !config.is_clustered()
+            && let Some(databases) = setting_of("databases")
+        {
             let count = databases.text.parse().ok().filter(|count| *count > DATABASES_MAX as u64);
             startup.promised_databases = count.unwrap_or(0);
         }

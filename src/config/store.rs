@@ -367,8 +367,8 @@ impl ConfigStore {
             let is_implied =
                 config.save_on_shutdown != config.save.0.is_empty() && !self.is_explicit("save-on-shutdown");
             let value = String::from(if config.save_on_shutdown { "yes" } else { "no" });
-            replacements
-                .push(Replacement::of("save-on-shutdown", Vec::from_iter((!is_implied).then_some(value))));
+            let values = if is_implied { Vec::new() } else { vec![value] };
+            replacements.push(Replacement::of("save-on-shutdown", values));
         }
         // The line that has made this server a replica may be in an included file.
         let ended = config.replicaof.0.as_ref().map(|_| "no one".to_owned());
@@ -408,8 +408,10 @@ fn mutable_values(config: &Config) -> impl Iterator<Item = (&'static str, String
 /// A value for a `redis.conf`. Paths are absolute, because relative ones would begin in `dir` there.
 fn written_value(param: &Param, config: &Config) -> String {
     let value = param.print(config);
-    let absolute = std::path::absolute(&value).ok().filter(|_| param.names_file() || param.name == "dir");
-    absolute.map_or(value, |path| path.display().to_string())
+    if !param.names_file() && param.name != "dir" {
+        return value;
+    }
+    std::path::absolute(&value).map_or(value, |path| path.display().to_string())
 }
 
 /// A value for CONFIG GET.

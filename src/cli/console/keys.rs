@@ -12,7 +12,6 @@ use crate::console::session::SessionOptions;
 use crate::output::{complain, print};
 use larder_base::num::parse_i64;
 use larder_client::connection::ServerConnection;
-use larder_resp::args::OwnedArgs;
 use larder_resp::reply_framing::split_elements;
 
 /// Each type with the command that counts its elements, and their name.
@@ -99,11 +98,7 @@ fn number(reply: &[u8]) -> Option<u64> {
 fn call_all(connection: &mut ServerConnection, commands: &[Vec<&[u8]>]) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut replies = Vec::new();
     for part in commands.chunks(PIPELINE_MAX) {
-        let mut requests = Vec::new();
-        for words in part {
-            OwnedArgs::from_slices(words).as_args().encode_into(&mut requests);
-        }
-        connection.send(&requests)?;
+        connection.send_commands(part)?;
         for _ in part {
             replies.push(connection.encoded_reply()?.to_vec());
         }

@@ -52,8 +52,9 @@ fn run_line(session: &mut Session, line: &[u8]) -> anyhow::Result<bool> {
             session.connect_to(&String::from_utf8_lossy(host), port.ok_or(InvalidLine("Invalid port"))?)?;
         }
         _ if is_help(first) => print(help(arguments).as_bytes())?,
+        (_, []) => session.run(&words)?,
         // A number before a command repeats it.
-        _ => match parse_i64(first).filter(|_| !arguments.is_empty()) {
+        _ => match parse_i64(first) {
             None => session.run(&words)?,
             Some(..=0) => bail!(InvalidLine("Invalid redis-cli repeat command option value.")),
             Some(count) => {

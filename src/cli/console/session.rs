@@ -102,7 +102,9 @@ impl Session {
             Err(_) if name == "shutdown" && self.options.connect_for_commands().is_err() => return Ok(()),
             reply => reply?,
         };
-        if let Some(text) = render::error_text(&reply).filter(|_| self.options.fails_on_error) {
+        if self.options.fails_on_error
+            && let Some(text) = render::error_text(&reply)
+        {
             self.has_failed = true;
             complain(&text);
             return Ok(());
@@ -290,8 +292,10 @@ impl SessionOptions {
 
     /// Under the name of redis-cli, a failure of the network becomes [`Unreachable`].
     fn connection_error(&self, error: anyhow::Error) -> anyhow::Error {
-        let cause = error.downcast_ref::<io::Error>().filter(|_| self.manner != Manner::Larder);
-        let Some(cause) = cause.map(io::Error::to_string) else { return error };
+        if self.manner == Manner::Larder {
+            return error;
+        }
+        let Some(cause) = error.downcast_ref::<io::Error>().map(io::Error::to_string) else { return error };
         let reason = cause.split(" (os error").next().unwrap_or_default().to_owned();
         Unreachable { address: self.target.endpoint.to_string(), reason }.into()
     }

@@ -153,7 +153,8 @@ impl Export<'_> {
         let clock = Clock::system();
         let mut added = SlotSet::default();
         let mut timer = ProgressTimer::new(clock.wall_ms());
-        let is_first = !std::mem::replace(&mut self.has_functions, true);
+        let is_first = !self.has_functions;
+        self.has_functions = true;
         link.request_snapshot()?;
         let copied = link.read_snapshot(|batch| {
             for (db, item) in batch.items().flatten() {
@@ -188,7 +189,8 @@ impl Export<'_> {
             return Ok(());
         }
         // Without `--for`, the export goes on, so that its refusal counts all such keys.
-        match self.reader.filter(|_| !self.version.has_field_ttls()) {
+        match self.reader {
+            _ if self.version.has_field_ttls() => {}
             Some(Reader::Redis) => bail!(NeedsVersion(RdbVersion::Redis74)),
             Some(Reader::Valkey) => bail!(NeedsVersion(RdbVersion::Valkey9)),
             None => {}

@@ -28,7 +28,7 @@ pub(super) fn run(server: &ServerTarget, force: bool, report: Report<'_>) -> any
     let mut link = ServerConnection::open(server)?;
     let clock = Clock::system();
     let old_id = field(&info(&mut link)?, "run_id");
-    link.call(&Vec::from_iter(["UPGRADE"].into_iter().chain(force.then_some("FORCE"))))?;
+    link.call_status(if force { &["UPGRADE", "FORCE"] } else { &["UPGRADE"] })?;
     let patient = ServerTarget { timeout: Duration::from_millis(SILENCE_MAX_MS), ..server.clone() };
     let mut timer = ProgressTimer::new(clock.wall_ms());
     let mut answered_ms = clock.wall_ms();
@@ -51,7 +51,7 @@ pub(super) fn run(server: &ServerTarget, force: bool, report: Report<'_>) -> any
         if let Some(reason) = fields.get("upgrade_error") {
             bail!("no upgrade: {}", with_address(&with_force_flag(reason), &server.endpoint));
         }
-        if let Some(plan) = fields.get("upgrade_plan").filter(|_| !has_plan) {
+        if !has_plan && let Some(plan) = fields.get("upgrade_plan") {
             has_plan = true;
             report(plan);
         }

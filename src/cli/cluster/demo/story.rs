@@ -31,7 +31,7 @@ impl Story {
 
     /// The lines for all that has changed since the last overview.
     pub fn news(&mut self, overview: Overview) -> String {
-        let healed = healed(&overview).filter(|_| self.is_healing);
+        let healed = if self.is_healing { healed(&overview) } else { None };
         let Overview { at_ms, health, reason, next_step, mut events, .. } = overview;
         events.retain(|event| event.at_ms >= self.formed_ms);
         let mut text: String = self.events.keep_new(events).iter().map(line).collect();

@@ -10,7 +10,6 @@ use redis_protocol::resp2::types::OwnedFrame;
 use larder_base::rng::Rng;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
-use larder_resp::args::OwnedArgs;
 
 /// Reads of each kind in one pipeline, and the pause after it. Together they make at most 3,000 reads a second.
 const READS_PER_KIND: usize = 100;
@@ -78,12 +77,7 @@ fn pipeline<'a>(
     connection: &mut ServerConnection,
     commands: impl Iterator<Item = Vec<&'a str>>,
 ) -> anyhow::Result<Vec<OwnedFrame>> {
-    let mut requests = Vec::new();
-    let mut count = 0;
-    for words in commands {
-        OwnedArgs::from_slices(&words).as_args().encode_into(&mut requests);
-        count += 1;
-    }
-    connection.send(&requests)?;
-    (0..count).map(|_| connection.reply()).collect()
+    let commands: Vec<Vec<&str>> = commands.collect();
+    connection.send_commands(&commands)?;
+    commands.iter().map(|_| connection.reply()).collect()
 }
