@@ -43,9 +43,12 @@ pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
 ///
 /// A quoted rule of `user` must stay one rule. Otherwise the password in `">my nopass"` would open the user.
 pub fn join_values(name: &str, values: &[String]) -> anyhow::Result<String> {
+    if !name.eq_ignore_ascii_case("user") {
+        return Ok(values.join(" "));
+    }
     let mut words = values.to_vec();
-    for word in words.iter_mut().skip(1).filter(|_| name.eq_ignore_ascii_case("user")) {
-        *word = match word.split_at_checked(1).filter(|_| word.contains(char::is_whitespace)) {
+    for word in words.iter_mut().skip(1).filter(|word| word.contains(char::is_whitespace)) {
+        *word = match word.split_at_checked(1) {
             None | Some(("(", _)) => continue,
             Some((">", password)) => format!("#{}", password_hash(password.as_bytes())),
             Some(("<", password)) => format!("!{}", password_hash(password.as_bytes())),
@@ -134,7 +137,7 @@ fn matching_files(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
 pub fn convert(startup: &Startup) -> String {
     let defaults = Config::default();
     let mut toml = String::new();
-    for param in param::listed() {
+    for param in param::effective() {
         if startup.explicit.contains(&param.name) || param.print(&startup.config) != param.print(&defaults) {
             toml += &format!("{} = {}\n", param.name, param.toml(&startup.config));
         }

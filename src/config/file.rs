@@ -117,8 +117,13 @@ pub fn render(config: &Config, overridden: &[&str]) -> String {
          # Precedence: flag (--maxmemory 1gb), environment variable (LARDER_MAXMEMORY=1gb), this file, default.\n\
          # `larder --check-config FILE` checks a file without starting the server.\n",
     );
+    let defaults = Config::default();
     let mut section = "";
-    for param in param::listed() {
+    for param in param::effective() {
+        // An unlisted parameter needs a line if it was changed, or the file would result in another configuration.
+        if !param.listed && param.print(config) == param.print(&defaults) {
+            continue;
+        }
         if param.section != section {
             section = param.section;
             text.push_str(&format!("\n# ==== {section} ====\n"));
@@ -298,6 +303,7 @@ mod tests {
         for (name, text) in [
             ("bind", "* -::*"),
             ("maxmemory", "100mb"),
+            ("cluster-linger", "1"),
             ("requirepass", "a \"quoted\" # word\\"),
             ("latency-tracking-info-percentiles", "0 99.99"),
         ] {
@@ -337,11 +343,11 @@ mod tests {
     }
 
     #[test]
-    fn the_file_has_the_parameters_with_an_effect() {
+    fn the_default_file_has_the_listed_parameters() {
         let text = render(&Config::default(), &[]);
         for param in PARAMS {
             let line = format!("{} = ", param.name);
-            assert_eq!(text.lines().any(|known| known.starts_with(&line)), param.effective, "{line}");
+            assert_eq!(text.lines().any(|known| known.starts_with(&line)), param.listed, "{line}");
         }
         assert!(text.lines().all(|line| line.len() <= 120));
     }

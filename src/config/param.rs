@@ -65,8 +65,10 @@ pub struct Param {
     pub default: &'static str,
     /// Whether CONFIG SET can change it.
     pub mutable: bool,
-    /// Whether it changes anything. If not, it exists only for clients and tools, and no list for operators shows it.
+    /// Whether it changes anything. If not, it exists only for clients and tools.
     pub effective: bool,
+    /// Whether the documentation, the help and the default configuration show it.
+    pub listed: bool,
     /// Whether its flag takes several words (`--bind 127.0.0.1 ::1`).
     pub many: bool,
     /// Whether logs and help must hide its value.
@@ -93,9 +95,7 @@ impl Param {
 
     /// A row with a single valid value.
     pub const fn only(name: &'static str, value: &'static str, why: &'static str) -> Self {
-        let mut row = Self::new(name, ValueKind::Only { value, why }, value);
-        row.effective = false;
-        row
+        Self::new(name, ValueKind::Only { value, why }, value).ineffective()
     }
 
     const fn new(name: &'static str, kind: ValueKind, default: &'static str) -> Self {
@@ -107,6 +107,7 @@ impl Param {
             default,
             mutable: false,
             effective: true,
+            listed: true,
             many: false,
             secret: false,
             documentation: "",
@@ -128,6 +129,12 @@ impl Param {
     /// Marks a parameter that is accepted for compatibility and changes nothing.
     pub const fn ineffective(mut self) -> Self {
         self.effective = false;
+        self.unlisted()
+    }
+
+    /// Marks a parameter that operators need not know of. It still works in all sources.
+    pub const fn unlisted(mut self) -> Self {
+        self.listed = false;
         self
     }
 
@@ -235,6 +242,11 @@ pub fn find(name: &str) -> Option<&'static Param> {
 
 /// The rows that operators see in the documentation, the help and the printed configuration.
 pub fn listed() -> impl Iterator<Item = &'static Param> {
+    PARAMS.iter().filter(|param| param.listed)
+}
+
+/// The rows that change something, whether they are listed or not.
+pub fn effective() -> impl Iterator<Item = &'static Param> {
     PARAMS.iter().filter(|param| param.effective)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! To add a parameter, add a row: a doc comment, a field, its type and its properties. The macro derives the
 //! struct [`Config`] and the list [`PARAMS`]. A parameter that is `.ineffective()` exists only because clients and tools
-//! use it with CONFIG GET and SET.
+//! use it with CONFIG GET and SET. One that is `.unlisted()` works, but only tests and special cases need it.
 
 use std::path::{Path, PathBuf};
 
@@ -329,10 +329,10 @@ parameters! {
         cluster_drain_after: u64 = Param::integer("cluster-drain-after", 0, 3600, "0").mutable();
         /// Time, in seconds, for which a node that has given its slots away still redirects connected clients. It
         /// stays up to four times as long while they need redirects. 0 for none.
-        cluster_linger: u64 = Param::integer("cluster-linger", 0, 3600, "5").mutable();
+        cluster_linger: u64 = Param::integer("cluster-linger", 0, 3600, "5").mutable().unlisted();
         /// Time, in seconds, for which a new node has only one slot before it gets its share of the slots. Clients
         /// that refresh their slot table periodically find the node in that time. 0 for none.
-        cluster_join_delay: u64 = Param::integer("cluster-join-delay", 0, 3600, "6").mutable();
+        cluster_join_delay: u64 = Param::integer("cluster-join-delay", 0, 3600, "6").mutable().unlisted();
         /// Number of replicas of each slot: nodes that have a copy of its keys. The nodes that bootstrap a cluster
         /// determine it. 0 for none.
         cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "1");
@@ -672,10 +672,10 @@ mod tests {
     }
 
     #[test]
-    fn the_readme_table_names_the_parameters_with_an_effect() {
+    fn the_readme_table_names_the_listed_parameters() {
         let text = Config::markdown();
         for param in PARAMS {
-            assert_eq!(text.contains(&format!("| `{}`", param.name)), param.effective, "{}", param.name);
+            assert_eq!(text.contains(&format!("| `{}`", param.name)), param.listed, "{}", param.name);
         }
     }
 }

@@ -21,7 +21,7 @@ pub fn run(input: &[u8]) {
         Ok(config) => {
             let written = file::render(&config, &[]);
             let again = read(&written).unwrap_or_else(|why| panic!("{why}\n{written}"));
-            for param in param::listed() {
+            for param in param::effective() {
                 assert_eq!(param.print(&again), param.print(&config), "{written}");
             }
         }
