@@ -32,7 +32,7 @@ jobs:
           start() {
             larder --dir "$RUNNER_TEMP" &
             server=$!
-            until larder ping; do kill -0 "$server"; sleep 0.2; done
+            until larder cli PING; do kill -0 "$server"; sleep 0.2; done
           }
           start
           larder cli SET greeting hello

@@ -9,7 +9,7 @@ set -e
 case ${1:-} in
     '') set -- redis-server ;;
     -* | *.conf | *.toml) set -- redis-server "$@" ;;
-    # Larder goes first, because BusyBox has a `top` and a `ping`, too. A wrong variable must not hide a subcommand.
+    # Larder goes first, because BusyBox has a `top`, too. A wrong variable must not hide a subcommand.
     *) if env -i /larder help "$1" >/dev/null 2>&1; then exec larder "$@"; fi ;;
 esac
 

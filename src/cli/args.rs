@@ -20,8 +20,6 @@ pub const STEP_SECONDS: u64 = 5;
 pub enum Task {
     /// Send commands to a server, as redis-cli does; without a command, show a prompt
     Cli(Box<ConsoleArgs>),
-    /// Send PING to a running server
-    Ping(ProbeArgs),
     /// Exit with status 0 if a running server is ready, otherwise 1
     Healthcheck(ProbeArgs),
     /// Show the health of a server or of its cluster; exit with 0 if ok, 2 if degraded, 3 if down
@@ -87,9 +85,6 @@ pub enum Task {
     },
     /// Print the manual page; read it with `larder man | man -l -`
     Man,
-    /// Print the version
-    #[command(hide = true)]
-    Version,
 }
 
 /// A subcommand of `larder cluster`.
@@ -101,7 +96,7 @@ pub enum ClusterWord {
     Task(Box<ClusterTask>),
 }
 
-/// The flags of `ping` and `healthcheck`.
+/// The flags of `healthcheck`.
 #[derive(Debug, Args)]
 pub struct ProbeArgs {
     #[command(flatten)]

@@ -1,98 +1,55 @@
-//! The verdict of a server on itself or on its cluster, with which `larder status` and `larder cluster status` begin. The
-//! first takes it from the overview, the second from `INFO health`.
+//! The verdict of a server on itself or on its cluster, with which `larder status` and `larder cluster status` begin.
+//!
+//! It comes from the overview. `INFO health` has it too, for a user who may not run OVERVIEW.
+
+use std::collections::BTreeMap;
 
 use anyhow::bail;
+use serde_json::{Value, json};
 
-use crate::json::JsonObject;
+use crate::output::Output;
 use crate::target::{require_larder, with_address};
-use larder_base::clock::Clock;
 use larder_base::text::{counted, duration, time_of_day};
 use larder_client::connection::{Fields, ServerConnection};
 use larder_client::endpoint::ServerTarget;
 use larder_cluster::forecast::Shortfall;
 use larder_cluster::health::{Health, Verdict};
+use larder_hub::overview::model::{Condition, NodeRow, Overview};
 
 /// Digits of a node id in reports.
 const ID_SHOWN: usize = 8;
 
-/// The result of a command that has reached its server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Output {
-    pub text: String,
-    /// Usually 0. A status has 2 if it is degraded and 3 if it is down, and an import has 2 if it has skipped keys.
-    /// Errors have the exit code 1.
-    pub exit_code: u8,
-}
-
-/// A member of the cluster, as the contacted node knows it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberHealth {
-    pub id: String,
-    pub name: String,
-    pub address: String,
-    /// `up`, `down` or `restarting`.
-    pub state: String,
-    /// Unix time; `None` while it is present.
-    pub down_since_ms: Option<u64>,
-    /// The data that will not fit into the other nodes if it drains.
-    pub shortfall: Option<Shortfall>,
-}
-
-impl MemberHealth {
-    fn parse(id: &str, line: &str, fields: &Fields) -> Option<Self> {
-        let mut values = line.splitn(4, ',').map(|pair| pair.split_once('=').map(|(_, value)| value));
-        let state = values.next()??.to_owned();
-        let down_since_ms = values.next()??.parse().ok().filter(|since_ms| *since_ms != 0);
-        let address = values.next()??.to_owned();
-        let name = values.next()??.to_owned();
-        let shortfall = fields.get(&format!("health_shortfall_{id}")).and_then(|line| {
-            let (keys, bytes) = line.strip_prefix("keys=")?.split_once(",bytes=")?;
-            Some(Shortfall { keys: keys.parse().ok()?, bytes: bytes.parse().ok()? })
-        });
-        Some(Self { id: id.to_owned(), name, address, state, down_since_ms, shortfall })
-    }
-
-    pub fn is_restarting(&self) -> bool {
-        self.state == "restarting"
-    }
-
-    /// Its name, id and address.
-    pub fn label(&self) -> String {
-        format!("{} ({}) at {}", self.name, short(&self.id), self.address)
-    }
-
-    /// For an absent member, such as `down since 09:41:07 UTC, for 75 s`.
-    pub fn downtime(&self, now_ms: u64) -> Option<String> {
-        let since_ms = self.down_since_ms?;
-        Some(format!(
-            "down since {} UTC, for {}",
-            time_of_day(since_ms),
-            duration(now_ms.saturating_sub(since_ms))
-        ))
-    }
+/// A verdict, and the members of the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct HealthReport {
+    pub health: Health,
+    /// Empty for a single server.
+    pub members: Vec<NodeRow>,
 }
 
 /// The content of `INFO health`.
 #[derive(Clone, Debug, Default)]
-pub struct HealthReport {
-    pub health: Health,
-    /// Ordered by name; empty for a single server.
-    pub members: Vec<MemberHealth>,
+pub struct HealthInfo {
+    /// Its members have only what the slot table says: id, name, address, and whether they are absent.
+    pub report: HealthReport,
     /// Set at a gateway port: the client port of the same node, or empty if the node has not joined.
     pub client_address: Option<String>,
     /// The latest loss of keys within a day.
     pub loss: Option<String>,
+    /// The data that will not fit into the other nodes if a member drains, by the id of that member.
+    pub shortfalls: BTreeMap<String, Shortfall>,
 }
 
-impl HealthReport {
+impl HealthInfo {
     /// Asks a server at any of its ports, over a connection to `target`.
     pub fn query(connection: &mut ServerConnection, target: &ServerTarget) -> anyhow::Result<Self> {
-        let Some(mut report) = Self::parse(&connection.call_fields(&["INFO", "health"])?) else {
+        let Some(mut info) = Self::parse(&connection.call_fields(&["INFO", "health"])?) else {
             require_larder(target)?;
             bail!("the server reports no health");
         };
-        report.health.next_step = with_address(&report.health.next_step, &target.endpoint);
-        Ok(report)
+        let health = &mut info.report.health;
+        health.next_step = with_address(&health.next_step, &target.endpoint);
+        Ok(info)
     }
 
     fn parse(fields: &Fields) -> Option<Self> {
@@ -103,18 +60,59 @@ impl HealthReport {
             next_step: fields.get("health_next_step")?.clone(),
             survivable_failures: fields.get("health_survivable_failures")?.parse().ok()?,
         };
-        let mut members: Vec<MemberHealth> = fields
-            .iter()
-            .filter_map(|(field, line)| {
-                MemberHealth::parse(field.strip_prefix("health_node_")?, line, fields)
-            })
-            .collect();
-        members.sort_by_key(MemberHealth::label);
-        let client_address = fields.get("health_client_address").cloned();
-        Some(Self { health, members, client_address, loss: fields.get("health_loss").cloned() })
+        let mut members = Vec::new();
+        let mut shortfalls = BTreeMap::new();
+        for (field, value) in fields {
+            if let Some(id) = field.strip_prefix("health_node_") {
+                members.extend(parse_member(id, value));
+            } else if let Some(id) = field.strip_prefix("health_shortfall_")
+                && let Some(shortfall) = parse_shortfall(value)
+            {
+                shortfalls.insert(id.to_owned(), shortfall);
+            }
+        }
+        members.sort_by_key(label);
+        Some(Self {
+            report: HealthReport { health, members },
+            client_address: fields.get("health_client_address").cloned(),
+            loss: fields.get("health_loss").cloned(),
+            shortfalls,
+        })
+    }
+}
+
+/// Parses `state=up,down_since_ms=0,address=…,name=…`. The name may contain commas.
+fn parse_member(id: &str, value: &str) -> Option<NodeRow> {
+    let mut values = value.splitn(4, ',').map(|pair| pair.split_once('=').map(|(_, value)| value));
+    let condition = match values.next()?? {
+        "down" => Condition::Down,
+        "restarting" => Condition::Restarting,
+        _ => Condition::Up,
+    };
+    let down_since_ms = values.next()??.parse().ok().filter(|since_ms| *since_ms != 0);
+    let address = values.next()??.to_owned();
+    let name = values.next()??.to_owned();
+    Some(NodeRow { id: id.to_owned(), name, address, condition, down_since_ms, ..NodeRow::default() })
+}
+
+fn parse_shortfall(value: &str) -> Option<Shortfall> {
+    let (keys, bytes) = value.strip_prefix("keys=")?.split_once(",bytes=")?;
+    Some(Shortfall { keys: keys.parse().ok()?, bytes: bytes.parse().ok()? })
+}
+
+impl HealthReport {
+    /// The verdict of an overview.
+    pub fn of(overview: &Overview) -> Self {
+        let health = Health {
+            verdict: overview.health,
+            reason: overview.reason.clone(),
+            next_step: overview.next_step.clone(),
+            survivable_failures: overview.survivable_failures,
+        };
+        Self { health, members: if overview.is_cluster { overview.nodes.clone() } else { Vec::new() } }
     }
 
-    pub fn member(&self, id: &str) -> Option<&MemberHealth> {
+    pub fn member(&self, id: &str) -> Option<&NodeRow> {
         self.members.iter().find(|member| member.id == id)
     }
 
@@ -129,46 +127,33 @@ impl HealthReport {
             let failures = counted(*survivable_failures as u64, "more failure");
             text += &line("survives", &format!("{failures} of a node"));
         }
-        if let Some(loss) = &self.loss {
-            text += &line("lost", loss);
-        }
         for member in &self.members {
-            if let Some(downtime) = member.downtime(now_ms) {
-                text += &line("down", &format!("{} is {downtime}", member.label()));
+            if let Some(downtime) = downtime(member, now_ms) {
+                text += &line("down", &format!("{} is {downtime}", label(member)));
             }
         }
         text
     }
 
-    /// Adds the same as [`text`](Self::text) has.
-    pub fn write_json(&self, object: &mut JsonObject) {
-        object.text("health", self.health.verdict.name());
-        object.text("reason", &self.health.reason);
-        object.text("next_step", &self.health.next_step);
-        object.number("survivable_failures", Some(self.health.survivable_failures as u64));
-        let absent = self.members.iter().filter(|member| member.down_since_ms.is_some());
-        object.list(
-            "down",
-            absent.map(|member| {
-                let mut object = JsonObject::default();
-                object.text("id", &member.id);
-                object.text("name", &member.name);
-                object.text("address", &member.address);
-                object.text("state", &member.state);
-                object.number("down_since_ms", member.down_since_ms);
-                object.finish()
-            }),
-        );
-    }
-
-    /// This report alone, as text or as one JSON object.
-    pub fn render(&self, json: bool) -> String {
-        if !json {
-            return self.text(Clock::system().wall_ms());
+    /// The same as [`text`](Self::text) has, as a JSON object.
+    pub fn json(&self) -> Value {
+        let mut down = Vec::new();
+        for member in self.members.iter().filter(|member| member.down_since_ms.is_some()) {
+            down.push(json!({
+                "id": member.id,
+                "name": member.name,
+                "address": member.address,
+                "state": member.condition,
+                "down_since_ms": member.down_since_ms,
+            }));
         }
-        let mut object = JsonObject::default();
-        self.write_json(&mut object);
-        object.finish() + "\n"
+        json!({
+            "health": self.health.verdict,
+            "reason": self.health.reason,
+            "next_step": self.health.next_step,
+            "survivable_failures": self.health.survivable_failures,
+            "down": down,
+        })
     }
 
     /// A text with the exit code of the verdict.
@@ -180,6 +165,18 @@ impl HealthReport {
         };
         Output { text, exit_code }
     }
+}
+
+/// The name, id and address of a member.
+pub fn label(member: &NodeRow) -> String {
+    format!("{} ({}) at {}", member.name, short(&member.id), member.address)
+}
+
+/// For an absent member, such as `down since 09:41:07 UTC, for 75 s`.
+pub fn downtime(member: &NodeRow, now_ms: u64) -> Option<String> {
+    let since_ms = member.down_since_ms?;
+    let since = time_of_day(since_ms);
+    Some(format!("down since {since} UTC, for {}", duration(now_ms.saturating_sub(since_ms))))
 }
 
 /// A line of a summary.

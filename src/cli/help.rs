@@ -28,7 +28,7 @@ const COMMON: [&str; 13] = [
     "metrics-port",
 ];
 
-/// The definition. It has the parameters only to describe them: [`flags`](super::flags) reads them.
+/// The definition. It has the parameters only to describe them: the module `flags` reads them.
 pub fn command() -> Command {
     let file = |name: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name("FILE").value_parser(value_parser!(PathBuf)).help(help)
@@ -142,7 +142,7 @@ pub fn manual() -> io::Result<String> {
 
 /// Adds a subsection for each subcommand that has none of its own. clap_mangen would make a page of each.
 fn describe_subcommands(command: &Command, page: &mut Vec<u8>) -> io::Result<()> {
-    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+    for subcommand in command.get_subcommands() {
         if subcommand.has_subcommands() {
             describe_subcommands(subcommand, page)?;
             continue;

@@ -3,60 +3,61 @@
 //! Under the name `redis-server`, the program has Redis's defaults for the network and the disk. Under the name `redis-cli`, it is
 //! `larder cli`. Each error is one line with the place, the cause and the cure.
 //!
-//! - [`flags`]: the flags of the server, as redis-server reads them
-//! - [`redis_conf`]: reads and converts a `redis.conf`
-//! - [`startup`]: from the file, the environment and the flags to the configuration
-//! - [`args`]: the subcommands and their flags
+//! [`main`] is the whole program, except for the server, which its caller passes in.
+//!
+//! - `flags`: the flags of the server, as redis-server reads them
+//! - `redis_conf`: reads and converts a `redis.conf`
+//! - `startup`: from the file, the environment and the flags to the configuration
+//! - `args`: the subcommands and their flags
 //! - [`help`]: the help, the completions and the manual page
-//! - [`target`]: the server of a subcommand
-//! - [`console`]: `larder cli`
-//! - [`cluster`](mod@cluster): `larder cluster`
-//! - [`watch`]: the subcommands that show the overview
-//! - [`probe`](mod@probe): `larder ping` and `larder healthcheck`
-//! - [`transfer`]: `larder import`, `larder export` and `larder upgrade`
-//! - [`health`]: the lines and the exit code of a verdict
-//! - [`json`], [`table`]: output as JSON, and as a table of text
-//! - [`output`]: writes to the standard output and error, without the control characters in a server's texts
-//! - [`signals`]: Ctrl-C for subcommands that have to clean up
+//! - `target`: the server of a subcommand
+//! - `console`: `larder cli`
+//! - `cluster`: `larder cluster`
+//! - `watch`: the subcommands that show the overview
+//! - `probe`: `larder healthcheck`
+//! - `transfer`: `larder import`, `larder export` and `larder upgrade`
+//! - `health`: the lines and the exit code of a verdict
+//! - `table`: tables of text
+//! - `output`: writes to the standard output and error, without the control characters in a server's texts
+//! - `signals`: Ctrl-C for subcommands that have to clean up
 //! - [`logging`]: the log of this process
 
-pub mod args;
-pub mod cluster;
-pub mod console;
-pub mod flags;
-pub mod health;
+mod args;
+mod cluster;
+mod console;
+mod flags;
+mod health;
 pub mod help;
-pub mod json;
 pub mod logging;
-pub mod output;
-pub mod probe;
-pub mod redis_conf;
-pub mod signals;
-pub mod startup;
-pub mod table;
-pub mod target;
-pub mod transfer;
-pub mod watch;
+mod output;
+mod probe;
+mod redis_conf;
+mod signals;
+mod startup;
+mod table;
+mod target;
+mod transfer;
+mod watch;
 
+use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 
 use crate::args::{ClusterWord, ServerFlags, Task};
-use crate::cluster::ClusterCommand;
-use crate::cluster::demo::DemoArgs;
+use crate::cluster::{ClusterCommand, demo};
 use crate::console::{Console, Manner};
-use crate::probe::Probe;
-use crate::redis_conf::Imported;
+pub use crate::output::Output;
+use crate::output::{complain, print_raw, say, unless_closed};
 use crate::startup::Sources;
 use crate::target::Defaults;
 use crate::transfer::Transfer;
-use crate::watch::events::EventsArgs;
-use crate::watch::top::TopArgs;
-use larder_client::endpoint::ServerTarget;
+use crate::watch::{advise, events, report, top};
 use larder_config::environment::Environment;
 use larder_config::file;
 use larder_config::params::Config;
@@ -70,36 +71,57 @@ const PASSWORD_VARIABLES: [&str; 2] = ["REDISCLI_AUTH", "VALKEYCLI_AUTH"];
 const TYPING_MISTAKES_MAX: usize = 2;
 
 /// The action that the command line selects.
-#[derive(Debug)]
 pub enum Invocation {
-    Serve(ConfigStore),
+    /// Starts the server.
+    Serve(Box<ConfigStore>),
     /// Prints the text and exits.
     Print(String),
-    /// Prints a converted configuration file, and its notes on the standard error.
-    Import(Imported),
-    /// Runs `larder cli`.
-    Console(Console),
-    Probe(Probe),
-    /// Runs `larder status`.
-    Status {
-        target: ServerTarget,
-        json: bool,
-    },
-    /// Runs `larder top`.
-    Top(ServerTarget, TopArgs),
-    /// Runs `larder advise`.
-    Advise {
-        target: ServerTarget,
-        json: bool,
-    },
-    /// Runs `larder events`.
-    Events(ServerTarget, EventsArgs),
-    /// Runs `larder cluster demo`.
-    Demo(DemoArgs),
-    /// Runs another `larder cluster` subcommand.
-    Cluster(ClusterCommand),
-    /// Runs `larder import`, `export` or `upgrade` on this server.
-    Transfer(ServerTarget, Transfer),
+    /// Runs a subcommand, whose arguments are valid.
+    Run(Box<dyn FnOnce() -> anyhow::Result<Output>>),
+}
+
+impl Invocation {
+    fn run(subcommand: impl FnOnce() -> anyhow::Result<Output> + 'static) -> Self {
+        Self::Run(Box::new(subcommand))
+    }
+
+    /// As [`Self::run`], for a subcommand that leaves nothing to print, and has no exit code of its own.
+    fn run_to_end(subcommand: impl FnOnce() -> anyhow::Result<()> + 'static) -> Self {
+        Self::run(|| subcommand().map(|()| Output::default()))
+    }
+}
+
+/// Runs the server until its shutdown. It gets the configuration, and a function that reopens the log file.
+pub type Serve = fn(Arc<ConfigStore>, Box<dyn Fn() + Send>) -> anyhow::Result<()>;
+
+/// Does what the command line of this process says. An error is one line for each mistake, and the exit code 1.
+pub fn main(serve: Serve) -> ExitCode {
+    match execute(serve) {
+        Ok(exit_code) => exit_code,
+        Err(why) => {
+            for line in error_line(&why).lines() {
+                complain(&format!("larder: {line}"));
+            }
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(serve: Serve) -> anyhow::Result<ExitCode> {
+    match parse(env::args_os(), env::vars_os())? {
+        Invocation::Serve(config) => {
+            let log = logging::start(&config.load())?;
+            config.on_change(log.clone().listener());
+            serve(config.into(), Box::new(move || log.reopen()))?;
+        }
+        Invocation::Print(text) => unless_closed(print_raw(text.as_bytes()))?,
+        Invocation::Run(subcommand) => {
+            let output = subcommand()?;
+            say(&output.text)?;
+            return Ok(output.exit_code.into());
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Parses the command line, which starts with the program's name, and the environment. The error has one line for
@@ -143,7 +165,7 @@ fn client_program(word: &OsString) -> Option<&'static str> {
 }
 
 /// The text of an error for the user. If a server has asked for a password, it says how to give one.
-pub fn error_line(error: &anyhow::Error) -> String {
+fn error_line(error: &anyhow::Error) -> String {
     let line = format!("{error:#}");
     if !line.contains("NOAUTH ") {
         return line;
@@ -199,31 +221,49 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
         Task::Cli(args) if args.version => Invocation::Print(manner.version(defaults)?),
         Task::Cli(mut args) => {
             args.apply_url(matches.subcommand().map_or(&matches, |(_, own)| own))?;
-            Invocation::Console(Console::new(args, manner, defaults)?)
+            let console = Console::new(args, manner, defaults)?;
+            Invocation::run(|| Ok(Output { text: String::new(), exit_code: console.run()? }))
         }
-        Task::Ping(args) => Invocation::Probe(Probe { health: None, ..defaults.healthcheck(&args)? }),
-        Task::Healthcheck(args) => Invocation::Probe(defaults.healthcheck(&args)?),
-        Task::Status { server, json } => Invocation::Status { target: target_of(&server)?, json },
-        Task::Top { top, server } => Invocation::Top(target_of(&server)?, top),
-        Task::Advise { server, json } => Invocation::Advise { target: target_of(&server)?, json },
-        Task::Events { events, server } => Invocation::Events(target_of(&server)?, events),
-        Task::Cluster(ClusterWord::Demo(args)) => Invocation::Demo(args),
+        Task::Healthcheck(args) => {
+            let probe = defaults.healthcheck(&args)?;
+            Invocation::run_to_end(move || probe.run())
+        }
+        Task::Status { server, json } => {
+            let target = target_of(&server)?;
+            Invocation::run(move || report::status(&target, json))
+        }
+        Task::Top { top: args, server } => {
+            let target = target_of(&server)?;
+            Invocation::run(move || top::run(&target, args))
+        }
+        Task::Advise { server, json } => {
+            let target = target_of(&server)?;
+            Invocation::run(move || advise::run(&target, json).map(Output::success))
+        }
+        Task::Events { events: args, server } => {
+            let target = target_of(&server)?;
+            Invocation::run_to_end(move || unless_closed(events::run(&target, args)))
+        }
+        Task::Cluster(ClusterWord::Demo(args)) => Invocation::run_to_end(move || demo::run(&args)),
         Task::Cluster(ClusterWord::Task(task)) => {
-            Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task: *task })
+            let command = ClusterCommand { target: target_of(task.server())?, task: *task };
+            Invocation::run(move || command.run())
         }
         Task::Import { import, server } => {
             let (target, config) = defaults.target(&server)?;
-            Invocation::Transfer(target, Transfer::import(&import, &config)?)
+            let transfer = Transfer::import(&import, &config)?;
+            Invocation::run(move || transfer.run(&target, &complain))
         }
         Task::Export { export, server } => {
-            Invocation::Transfer(target_of(&server)?, Transfer::Export(export))
+            let target = target_of(&server)?;
+            Invocation::run(move || Transfer::Export(export).run(&target, &complain))
         }
         Task::Upgrade { force, server } => {
-            Invocation::Transfer(target_of(&server)?, Transfer::Upgrade { force })
+            let target = target_of(&server)?;
+            Invocation::run(move || Transfer::Upgrade { force }.run(&target, &complain))
         }
         Task::Completions { shell } => Invocation::Print(help::completions(shell)),
         Task::Man => Invocation::Print(help::manual()?),
-        Task::Version => Invocation::Print(help::command().render_version()),
     })
 }
 
@@ -252,12 +292,18 @@ fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> an
         return Ok(Invocation::Print(lines.join("\n")));
     }
     if let Some(path) = matches.get_one::<PathBuf>("import-config") {
-        return startup::examine(path).map(Invocation::Import);
+        let imported = startup::examine(path)?;
+        return Ok(Invocation::run_to_end(move || {
+            for note in &imported.notes {
+                complain(note);
+            }
+            unless_closed(print_raw(imported.toml.as_bytes()))
+        }));
     }
     let file = matches.get_one("config").or(matches.get_one("FILE"));
     defaults.environment.settings.extend(flags.settings);
     let sources = Sources::new(file, &defaults.environment);
-    if let Some(product) = product.filter(|_| asks_for_version) {
+    if asks_for_version && let Some(product) = product {
         return Ok(Invocation::Print(help::borrowed_version(product, sources.reported_version()?)));
     }
     if matches.get_flag("healthcheck") {
@@ -280,13 +326,19 @@ fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> an
     startup.warnings.extend(append_only::check_times(&startup.append_only, &startup.config)?);
     // The path stays valid if the working directory changes.
     let path = sources.file.map(|path| std::path::absolute(&path).unwrap_or(path));
-    Ok(Invocation::Serve(ConfigStore::of_startup(startup, path)))
+    Ok(Invocation::Serve(Box::new(ConfigStore::of_startup(startup, path))))
 }
 
 /// Fails if the first word is neither a flag nor a plausible file.
 fn check_first_word(word: &str) -> anyhow::Result<()> {
-    if word == "-" {
-        bail!("the configuration cannot come from the standard input; write it to a file, and name that");
+    match word {
+        "-" => {
+            bail!("the configuration cannot come from the standard input; write it to a file, and name that")
+        }
+        // Users try these as commands, also in a folder that has a file with such a name.
+        "ping" => bail!("unknown command 'ping'; use `larder cli PING` or `larder healthcheck`"),
+        "version" => bail!("unknown command 'version'; use `larder --version`"),
+        _ => {}
     }
     if word.starts_with('-') || Path::new(word).exists() {
         return Ok(());

@@ -7,6 +7,23 @@ use std::io::{self, Write};
 
 use anyhow::Context;
 
+/// The result of a subcommand that has not failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Output {
+    /// The text that is yet to be printed.
+    pub text: String,
+    /// Usually 0. A status has 2 if it is degraded and 3 if it is down, and an import has 2 if it has skipped keys.
+    /// Errors have the exit code 1.
+    pub exit_code: u8,
+}
+
+impl Output {
+    /// A text with the exit code 0.
+    pub fn success(text: String) -> Self {
+        Self { text, exit_code: 0 }
+    }
+}
+
 /// The reader of the standard output has ended.
 #[derive(Debug, thiserror::Error)]
 #[error("the output is closed")]
@@ -30,6 +47,14 @@ pub fn print_raw(bytes: &[u8]) -> anyhow::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(OutputClosed.into()),
         written => written.context("cannot print"),
     }
+}
+
+/// As [`print()`], for a subcommand whose outcome does not depend on a reader.
+///
+/// # Errors
+/// Those of the system.
+pub fn say(text: &str) -> anyhow::Result<()> {
+    unless_closed(print(text.as_bytes()))
 }
 
 /// Writes a line to the standard error, with its control characters escaped.

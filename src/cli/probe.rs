@@ -1,6 +1,7 @@
-//! `larder ping` and `larder healthcheck`: checks of a server for containers without a shell.
+//! `larder healthcheck`: the check of a server for containers without a shell.
 //!
-//! They use one connection and never retry.
+//! It uses one connection, never retries, and prints nothing. It accepts a server that requires a password, and fails if
+//! `cluster_state` is not ok or the replication of a primary has stopped.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
@@ -18,38 +19,24 @@ const LINE_BYTES_MAX: u64 = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     pub target: ServerTarget,
-    /// Set for `healthcheck`. It prints nothing, accepts a server that requires a password, and fails if
-    /// `cluster_state` is not ok or the replication of a primary has stopped.
-    pub health: Option<Health>,
-}
-
-/// Checks of `healthcheck` in addition to PING.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Health {
     /// Address of `/readyz`; `None` if it is disabled or unknown.
     pub readiness: Option<Endpoint>,
 }
 
 impl Probe {
-    /// Runs the check. Returns the text to print; the error is one line for the user.
-    pub fn run(&self) -> anyhow::Result<&'static str> {
+    /// Runs the check. The error is one line for the user.
+    pub fn run(&self) -> anyhow::Result<()> {
         let mut connection = ServerConnection::open_without_login(&self.target)?;
         if let Some(words) = self.target.auth_command() {
-            let reply = status_reply(&mut connection, &words)?;
-            // A command may have changed the password of a healthy server.
-            if reply != "+OK" && self.health.is_none() {
-                bail!("authentication failed: {reply}");
-            }
+            // The reply does not matter, because a command may have changed the password of a healthy server.
+            status_reply(&mut connection, &words)?;
         }
         let reply = status_reply(&mut connection, &["PING"])?;
-        let wants_password = reply.starts_with("-NOAUTH") && self.health.is_some();
+        let wants_password = reply.starts_with("-NOAUTH");
         if reply != "+PONG" && !wants_password {
             bail!("unexpected reply to PING: {reply}");
         }
-        let Some(health) = &self.health else {
-            return Ok("PONG\n");
-        };
-        if let Some(endpoint) = &health.readiness {
+        if let Some(endpoint) = &self.readiness {
             check_ready(endpoint, self.target.timeout)?;
         }
         if !wants_password {
@@ -62,7 +49,7 @@ impl Probe {
             }
             check_primary_link(&info)?;
         }
-        Ok("")
+        Ok(())
     }
 }
 
@@ -133,7 +120,7 @@ fn reason(stream: &mut impl BufRead) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Endpoint, Health, Probe, ServerTarget};
+    use super::{Endpoint, Probe, ServerTarget};
     use std::io::{Read, Write};
     use std::net::{Shutdown, TcpListener};
     use std::time::Duration;
@@ -166,63 +153,52 @@ mod tests {
         }
     }
 
-    fn probe(port: u16) -> Probe {
-        Probe { target: target(port), health: None }
-    }
-
-    fn run(probe: Probe) -> Result<&'static str, String> {
+    fn run(probe: Probe) -> Result<(), String> {
         probe.run().map_err(|error| format!("{error:#}"))
     }
 
-    fn health(port: u16, readiness: Option<u16>) -> Probe {
+    fn probe(port: u16, readiness: Option<u16>) -> Probe {
         let readiness = readiness.map(|port| Endpoint::Tcp(String::from("127.0.0.1"), port));
-        Probe { health: Some(Health { readiness }), ..probe(port) }
+        Probe { target: target(port), readiness }
     }
 
     #[test]
-    fn a_pong_is_printed_by_ping_only() {
-        assert_eq!(run(probe(answering("+PONG\r\n"))), Ok("PONG\n"));
-        assert_eq!(run(health(answering(ALONE), None)), Ok(""));
+    fn a_server_that_answers_is_healthy_whatever_its_password_is() {
+        assert_eq!(run(probe(answering(ALONE), None)), Ok(()));
+        assert_eq!(run(probe(answering("-NOAUTH Authentication required.\r\n"), None)), Ok(()));
+        let mut outdated = probe(answering("-WRONGPASS no\r\n-NOAUTH Authentication required.\r\n"), None);
+        outdated.target.password = Some(String::from("x"));
+        assert_eq!(run(outdated), Ok(()));
     }
 
     #[test]
     fn unexpected_replies_are_reported() {
-        let why = run(probe(answering("-LOADING wait\r\n"))).expect_err("it loads");
+        let why = run(probe(answering("-LOADING wait\r\n"), None)).expect_err("it loads");
         assert_eq!(why, "unexpected reply to PING: -LOADING wait");
-        assert!(run(probe(answering("-NOAUTH Authentication required.\r\n"))).is_err());
-        assert_eq!(run(health(answering("-NOAUTH Authentication required.\r\n"), None)), Ok(""));
-        let why = run(probe(answering(""))).expect_err("it hangs up");
+        let why = run(probe(answering(""), None)).expect_err("it hangs up");
         assert!(why.contains("closed"), "{why}");
-        let refusing = Probe {
-            target: ServerTarget {
-                password: Some(String::from("x")),
-                ..target(answering("-WRONGPASS no\r\n"))
-            },
-            health: None,
-        };
-        assert!(run(refusing).is_err_and(|why| why.contains("authentication failed")));
     }
 
     #[test]
     fn a_server_that_is_not_ready_is_not_healthy() {
         let ready = answering("HTTP/1.1 200 OK\r\n\r\n");
-        assert_eq!(run(health(answering(ALONE), Some(ready))), Ok(""));
+        assert_eq!(run(probe(answering(ALONE), Some(ready))), Ok(()));
         let unready = answering("HTTP/1.1 503 Service Unavailable\r\n\r\n");
-        let why = run(health(answering("+PONG\r\n"), Some(unready))).expect_err("not ready");
+        let why = run(probe(answering("+PONG\r\n"), Some(unready))).expect_err("not ready");
         assert!(why.contains("503"), "{why}");
         let unready = answering(
             "HTTP/1.1 503 Service Unavailable\r\nx: y\r\n\r\nnot ready: discovering: no seed responds\n",
         );
-        let why = run(health(answering("+PONG\r\n"), Some(unready))).expect_err("not ready");
+        let why = run(probe(answering("+PONG\r\n"), Some(unready))).expect_err("not ready");
         assert_eq!(why, "the server is not ready: discovering: no seed responds");
     }
 
     #[test]
     fn a_node_whose_cluster_is_down_is_not_healthy() {
         let up = answering("+PONG\r\n$17\r\ncluster_enabled:1\r\n$18\r\ncluster_state:ok\r\n\r\n");
-        assert_eq!(run(health(up, None)), Ok(""));
+        assert_eq!(run(probe(up, None)), Ok(()));
         let down = answering("+PONG\r\n$17\r\ncluster_enabled:1\r\n$20\r\ncluster_state:fail\r\n\r\n");
-        let why = run(health(down, None)).expect_err("it is down");
+        let why = run(probe(down, None)).expect_err("it is down");
         assert!(why.contains("cluster_state"), "{why}");
     }
 
@@ -231,11 +207,11 @@ mod tests {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
         let port = listener.local_addr().expect("an address").port();
         drop(listener);
-        let why = run(probe(port)).expect_err("a closed port");
+        let why = run(probe(port, None)).expect_err("a closed port");
         assert!(why.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")), "{why}");
         let missing = Probe {
             target: ServerTarget { endpoint: Endpoint::Unix("/nonexistent/larder.sock".into()), ..target(0) },
-            health: None,
+            readiness: None,
         };
         assert!(run(missing).is_err());
     }

@@ -27,28 +27,20 @@ impl<'a, T> Table<'a, T> {
 
     /// Adds a column of texts, unless all are empty.
     pub fn left(self, title: &str, cell: impl Fn(&T) -> String) -> Self {
-        self.left_even_if_empty(title, cell).without_empty_last_column()
-    }
-
-    /// Adds a column of texts.
-    pub fn left_even_if_empty(self, title: &str, cell: impl Fn(&T) -> String) -> Self {
         self.with_column(title, cell, false)
     }
 
     /// Adds a column of numbers, unless all are empty.
     pub fn right(self, title: &str, cell: impl Fn(&T) -> String) -> Self {
-        self.with_column(title, cell, true).without_empty_last_column()
+        self.with_column(title, cell, true)
     }
 
     fn with_column(mut self, title: &str, cell: impl Fn(&T) -> String, is_right_aligned: bool) -> Self {
         let mut cells = vec![title.to_owned()];
         cells.extend(self.items.iter().map(cell));
-        self.columns.push(Column { cells, is_right_aligned });
-        self
-    }
-
-    fn without_empty_last_column(mut self) -> Self {
-        self.columns.pop_if(|column| column.cells[1..].iter().all(String::is_empty));
+        if cells[1..].iter().any(|cell| !cell.is_empty()) {
+            self.columns.push(Column { cells, is_right_aligned });
+        }
         self
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::bail;
 
 use crate::args::{ProbeArgs, STEP_SECONDS, ServerFlags};
-use crate::probe::{Health, Probe};
+use crate::probe::Probe;
 use crate::startup::Sources;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::{Endpoint, ServerTarget};
@@ -42,7 +42,7 @@ impl Defaults {
             port => Some(Endpoint::Tcp(connectable_host(&config.metrics_bind), port)),
         };
         let target = ServerTarget { timeout: Duration::from_secs(args.timeout), ..target };
-        Ok(Probe { target, health: Some(Health { readiness }) })
+        Ok(Probe { target, readiness })
     }
 
     /// The server named by flags or by the configuration, and that configuration.

@@ -85,8 +85,8 @@ fn variables(list: &[(&str, &str)]) -> impl Iterator<Item = (OsString, OsString)
 /// The configuration that results from these arguments and variables.
 pub fn served(arguments: &[&str], environment: &[(&str, &str)]) -> Result<ConfigStore, String> {
     match cli::parse(words(arguments), variables(environment)).map_err(|error| format!("{error:#}"))? {
-        Invocation::Serve(store) => Ok(store),
-        other => panic!("{arguments:?} does not serve: {other:?}"),
+        Invocation::Serve(store) => Ok(*store),
+        _ => panic!("{arguments:?} does not serve"),
     }
 }
 
@@ -113,7 +113,7 @@ fn every_parameter_works_in_all_sources() {
     let folder = tempfile::tempdir().expect("a folder");
     // These are valid only with other parameters; tests/security and tests/cluster have them.
     let dependent = ["tls-cluster", "sentinel-port", "min-replicas-to-write"];
-    for param in param::listed().filter(|param| !dependent.contains(&param.name)) {
+    for param in param::effective().filter(|param| !dependent.contains(&param.name)) {
         let other = other_value(param);
         let name = param.name;
 
@@ -207,7 +207,7 @@ fn errors_are_one_line_with_exit_status_one() {
     let path = folder.path().join("wrong.toml");
     fs::write(&path, "# first\nhz = 10\nmaxmemory-polcy = \"allkeys-lru\"\n").expect("a file");
     let wrong = path.to_str().expect("UTF-8");
-    let cases: [(&[&str], &str); 15] = [
+    let cases: [(&[&str], &str); 17] = [
         (
             &["--check-config", wrong],
             "wrong.toml:3: unknown parameter 'maxmemory-polcy'; did you mean 'maxmemory-policy'?",
@@ -222,6 +222,8 @@ fn errors_are_one_line_with_exit_status_one() {
         (&["/nonexistent.toml"], "cannot read the configuration file /nonexistent.toml"),
         (&["--hz", "5", "6"], "--hz: expected one value, got 2"),
         (&["stauts"], "unknown command 'stauts'; did you mean 'status'?"),
+        (&["ping", "-p", "1"], "unknown command 'ping'; use `larder cli PING`"),
+        (&["version"], "unknown command 'version'; use `larder --version`"),
         (&["--print-config", "status"], "status"),
         (&["import", "127.0.0.1:6379"], "write it as redis://host:port"),
         (&["cluster", "drain"], "were not provided: <NODE>; see `larder help cluster`"),
@@ -250,13 +252,13 @@ fn a_wrong_password_value_is_never_shown() {
 fn help_lists_every_flag() {
     let printed = |flag: &str| String::from_utf8_lossy(&larder(&[flag]).stdout).into_owned();
     set_commit(larder::COMMIT);
-    for flag in ["--version", "-v", "version"] {
+    for flag in ["--version", "-v"] {
         assert_eq!(printed(flag), format!("larder {}\n", with_commit()));
     }
     let text = printed("--help");
     let all = printed("--help-all");
     for param in PARAMS {
-        assert_eq!(all.contains(&format!("--{} ", param.name)), param.effective, "{}", param.name);
+        assert_eq!(all.contains(&format!("--{} ", param.name)), param.listed, "{}", param.name);
     }
     assert_eq!(text, printed("-h"));
     assert!(text.lines().count() <= 64 && text.contains("--help-all"), "{text}");
@@ -279,7 +281,7 @@ fn each_subcommand_has_its_help_its_completions_and_its_part_of_the_manual() {
         let name = [&["larder"], &words[..]].concat().join(" ");
         assert!(printed(&[&words[..], &["--help"]].concat()).contains(&format!("Usage: {name}")), "{name}");
         assert!(command.has_subcommands() || manual.contains(&format!(".SS \"{name}\"")), "{name}");
-        for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
+        for below in command.get_subcommands() {
             assert!(completions.contains(&format!(",{})", below.get_name())), "{name}");
             commands.push(([&path[..], &[below.get_name().to_owned()]].concat(), below.clone()));
         }
@@ -326,7 +328,7 @@ fn ping_and_healthcheck_return_an_exit_status() {
             stream.write_all(replies).expect("replies");
         }
     });
-    let pong = larder(&["ping", "-h", "127.0.0.1", "-p", &port]);
+    let pong = larder(&["cli", "-h", "127.0.0.1", "-p", &port, "PING"]);
     assert_eq!((pong.status.code(), pong.stdout.as_slice()), (Some(0), b"PONG\n".as_slice()));
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("larder.toml");
@@ -334,7 +336,7 @@ fn ping_and_healthcheck_return_an_exit_status() {
     let healthy = larder(&["healthcheck", "--config", path.to_str().expect("UTF-8")]);
     assert_eq!((healthy.status.code(), healthy.stdout.as_slice()), (Some(0), b"".as_slice()));
     server.join().expect("two clients");
-    let gone = larder(&["ping", "--port", &port]);
+    let gone = larder(&["healthcheck", "--port", &port]);
     assert_eq!(gone.status.code(), Some(1));
     assert_eq!(String::from_utf8_lossy(&gone.stderr).lines().count(), 1);
 }

@@ -15,7 +15,7 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "larder.selector" . | nindent 14 }}
-      # `larder status` in a pod asks the other nodes at the port for clients.
+      # `larder cluster wait` in a pod asks the other nodes at the port for clients.
       ports: [{port: cluster}, {port: redis}]
     {{- /* A rule with an empty `from` would admit all peers. */}}
     {{- with .Values.networkPolicy.clients }}

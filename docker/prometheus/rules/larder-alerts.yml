@@ -300,8 +300,8 @@ groups:
           description: >-
             The databases and their copies on {{ $labels.node }} use {{ $value | humanizePercentage }} of maxmemory.
             Above half, they lose keys or refuse writes with OOM once the node or a replica is nearly full. More nodes
-            do not make one database smaller. See the sizes with `larder cluster status`, then empty a queue that has
-            grown, move a database to another node, or raise maxmemory.
+            do not make one database smaller. See the sizes with CLUSTER DATABASES at their nodes, then empty a queue
+            that has grown, move a database to another node, or raise maxmemory.
 
       - alert: LarderMemoryResident
         expr: >-

@@ -1,22 +1,27 @@
 //! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas`, `move-database`, `config` and `wait`: cluster
 //! administration through the nodes' client ports. A gateway port names the client port of its node.
 //!
-//! Flags name one node, which lists the others. A node that does not answer is shown with its error; the command
-//! continues.
+//! Flags name one node, which lists the others.
 //!
-//! `larder cluster demo` starts a cluster instead; see [`demo`].
+//! - `status`: `larder cluster status`
+//! - `wait`: whether the last step is complete
+//! - `nodes`: the list of the nodes, and the way to each
+//! - `info`: the state of one node
+//! - [`demo`]: `larder cluster demo`, which starts a cluster
 
-mod collect;
-mod databases;
 pub mod demo;
-mod parameters;
-mod render;
+mod info;
+mod nodes;
+mod status;
+mod wait;
 
 use crate::args::ServerFlags;
-use crate::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
-use crate::health::{HealthReport, Output};
+use crate::cluster::nodes::NodeEntry;
+use crate::cluster::wait::Round;
+use crate::health::HealthInfo;
+use crate::output::Output;
 use crate::target::{NotLarder, with_address, with_force_flag};
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 use clap::{Subcommand, value_parser};
 use larder_base::clock::Clock;
 use larder_base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, REPLICAS_MAX};
@@ -154,63 +159,39 @@ impl ClusterCommand {
 
     fn execute(&self) -> anyhow::Result<Output> {
         let text = match &self.task {
-            ClusterTask::Status { json, .. } => return self.status(*json),
+            ClusterTask::Status { json, .. } => return status::run(&self.target, *json),
             ClusterTask::Drain { node, force, .. } => self.drain(node, *force),
             ClusterTask::Undrain { node, .. } => self.undrain(node.as_deref()),
             ClusterTask::Recover { force, .. } => self.recover(*force),
             ClusterTask::Replicas { count, .. } => self.set_replicas(*count),
-            ClusterTask::MoveDatabase { database, node, .. } => {
-                databases::move_to(&self.node()?, *database, node)
-            }
-            ClusterTask::Config(ConfigTask::Set { pairs, .. }) => parameters::set(&self.node()?, pairs),
+            ClusterTask::MoveDatabase { database, node, .. } => self.move_database(*database, node),
+            ClusterTask::Config(ConfigTask::Set { pairs, .. }) => self.set_parameters(pairs),
             ClusterTask::Wait { size, timeout, .. } => {
                 self.wait(*size as usize, Duration::from_secs(*timeout))
             }
         };
-        Ok(Output { text: with_address(&text?, &self.target.endpoint), exit_code: 0 })
+        Ok(Output::success(with_address(&text?, &self.target.endpoint)))
     }
 
     /// The client port of the contacted node.
     fn node(&self) -> anyhow::Result<ServerTarget> {
-        match HealthReport::query(&mut ServerConnection::open(&self.target)?, &self.target) {
-            Ok(health) => self.client_port(&health),
+        match HealthInfo::query(&mut ServerConnection::open(&self.target)?, &self.target) {
+            Ok(info) => nodes::client_port(&self.target, &info),
             Err(error) if error.is::<NotLarder>() => Err(error),
             // A user who may not run INFO can still administer the cluster through a client port.
             Err(_) => Ok(self.target.clone()),
         }
     }
 
-    fn client_port(&self, health: &HealthReport) -> anyhow::Result<ServerTarget> {
-        let Some(address) = &health.client_address else { return Ok(self.target.clone()) };
-        if address.is_empty() {
-            bail!("this is the gateway port of a node that has not joined; use its client port");
-        }
-        let node = target_at(&self.target, address)?;
-        // A load balancer or a container often exposes nothing but the gateway port.
-        ServerConnection::open_without_login(&ServerTarget { timeout: SHORT_TIMEOUT, ..node.clone() })
-            .context("this is a gateway port, and the client port of its node is out of reach")?;
-        Ok(node)
-    }
-
-    fn status(&self, json: bool) -> anyhow::Result<Output> {
-        let health = HealthReport::query(&mut ServerConnection::open(&self.target)?, &self.target)?;
-        let node = match self.client_port(&health) {
-            Ok(node) => node,
-            Err(_) if json => return Ok(health.output(health.render(true))),
-            Err(why) => return Ok(health.output(format!("{}\nno details: {why:#}\n", health.render(false)))),
-        };
-        let report = ClusterReport::collect(&node)?;
-        Ok(report.health.output(if json { render::json(&report) } else { render::text(&report) }))
-    }
-
     fn drain(&self, node: &str, force: bool) -> anyhow::Result<String> {
         let target = self.node()?;
-        let report = ClusterReport::collect(&target)?;
-        let node = find_node(&report, node)?;
-        let NodeEntry { id, address, .. } = node;
-        let force = force.then_some("FORCE");
-        change(&target, &Vec::from_iter(["CLUSTER", "DRAIN", id].into_iter().chain(force)))?;
-        let effect = if node.is_absent { "is down, and the cluster forgets it" } else { "is draining" };
+        let NodeEntry { id, address, is_absent, .. } = nodes::find(&target, node)?;
+        let mut words = vec!["CLUSTER", "DRAIN", &id];
+        if force {
+            words.push("FORCE");
+        }
+        change(&target, &words)?;
+        let effect = if is_absent { "is down, and the cluster forgets it" } else { "is draining" };
         Ok(format!("{id} at {address} {effect}; `larder cluster status` shows the progress\n"))
     }
 
@@ -219,15 +200,17 @@ impl ClusterCommand {
         let id = match node {
             // The other nodes no longer list a node that has left, so ask the node itself.
             None => ServerConnection::open(&target)?.call_text(&["CLUSTER", "MYID"])?,
-            Some(node) => find_node(&ClusterReport::collect(&target)?, node)?.id.clone(),
+            Some(node) => nodes::find(&target, node)?.id,
         };
         change(&target, &["CLUSTER", "UNDRAIN", &id])?;
         Ok(format!("{id} is no longer draining; `larder cluster status` shows the progress\n"))
     }
 
     fn recover(&self, force: bool) -> anyhow::Result<String> {
-        let force = force.then_some("FORCE");
-        change(&self.node()?, &Vec::from_iter(["CLUSTER", "RECOVER"].into_iter().chain(force)))?;
+        change(
+            &self.node()?,
+            if force { &["CLUSTER", "RECOVER", "FORCE"] } else { &["CLUSTER", "RECOVER"] },
+        )?;
         Ok(String::from(
             "recovering the cluster from this node's slot table; `larder cluster status` shows the progress\n",
         ))
@@ -239,15 +222,55 @@ impl ClusterCommand {
         Ok(format!("each slot will have {replicas}; `larder cluster status` shows the progress\n"))
     }
 
+    /// Returns when the slot table has the move, so that `larder cluster wait` may follow.
+    fn move_database(&self, database: u64, node: &str) -> anyhow::Result<String> {
+        let target = self.node()?;
+        let NodeEntry { id, address, .. } = nodes::find(&target, node)?;
+        change(&target, &["CLUSTER", "MOVE-DATABASE", &database.to_string(), &id])?;
+        Ok(format!(
+            "database {database} moves to {id} at {address}; `larder cluster status` shows the progress\n"
+        ))
+    }
+
+    /// Runs CONFIG SET at all nodes. If the contacted node refuses it, no node has changed.
+    fn set_parameters(&self, pairs: &[String]) -> anyhow::Result<String> {
+        let target = self.node()?;
+        if !pairs.len().is_multiple_of(2) {
+            bail!("expected pairs of a name and a value; put a value of several words in quotes");
+        }
+        let words: Vec<&str> =
+            ["CONFIG", "SET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+        let mut connection = ServerConnection::open(&target)?;
+        let mut others = nodes::list(&mut connection)?;
+        let count = others.len();
+        others.retain(|node| !node.myself);
+        connection.call(&words)?;
+        let results = nodes::ask_each(&target, &others, |connection| connection.call(&words));
+        let mut failures = Vec::new();
+        for (node, result) in others.iter().zip(results) {
+            if let Err(why) = result {
+                failures.push(format!("{} ({why:#})", node.address));
+            }
+        }
+        if !failures.is_empty() {
+            bail!(
+                "changed at {} of {count} nodes, but not at {}",
+                count - failures.len(),
+                failures.join(", ")
+            );
+        }
+        Ok(format!("changed at {}\n", counted(count as u64, "node")))
+    }
+
     fn wait(&self, size: usize, limit: Duration) -> anyhow::Result<String> {
         let clock = Clock::system();
         loop {
-            let why = match self.node().and_then(|node| ClusterReport::collect(&node)) {
-                Ok(report) => match report.first_problem(size) {
+            let why = match self.node().and_then(|node| Round::ask(&node)) {
+                Ok(round) => match round.first_problem(size) {
                     Some(problem) => problem,
                     None => {
                         let nodes =
-                            counted_with_verb(report.present_nodes() as u64, "node", "serves", "serve");
+                            counted_with_verb(round.present_nodes() as u64, "node", "serves", "serve");
                         return Ok(format!("{nodes} all slots\n"));
                     }
                 },
@@ -268,52 +291,4 @@ fn change(target: &ServerTarget, words: &[&str]) -> anyhow::Result<()> {
     let mut connection = ServerConnection::open(target)?;
     connection.limit_reads(CHANGE_TIMEOUT.max(target.timeout))?;
     connection.call(words).map(drop)
-}
-
-/// Finds a node by name with or without its port, by id, by a unique prefix of an id, or by address.
-fn find_node<'a>(report: &'a ClusterReport, wanted: &str) -> anyhow::Result<&'a NodeEntry> {
-    let fits = |node: &&NodeEntry| {
-        let name = report.name_of(node);
-        let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
-        !wanted.is_empty()
-            && ([node.address.as_str(), name, host].contains(&wanted) || node.id.starts_with(wanted))
-    };
-    let mut fitting = report.nodes.iter().map(|(node, _)| node).filter(fits);
-    match (fitting.next(), fitting.next()) {
-        (Some(node), None) => Ok(node),
-        (None, _) => {
-            bail!("unknown node '{wanted}'; use its name, its id, a unique prefix of it, or host:port")
-        }
-        (Some(_), Some(_)) => bail!("'{wanted}' fits several nodes; use more digits of the id"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::find_node;
-    use crate::cluster::collect::{self, ClusterReport, NodeReport};
-    use crate::health::MemberHealth;
-
-    #[test]
-    fn nodes_are_found_by_name_id_prefix_or_address() {
-        let nodes = collect::parse_nodes(
-            "aa11 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-8191\n\
-             aa22 10.0.0.2:7000@17000,two.example master - 0 0 1 connected 8192-16383\n",
-        );
-        let nodes = nodes.into_iter().map(|node| (node, Ok(NodeReport::default()))).collect();
-        let mut report = ClusterReport { nodes, ..ClusterReport::default() };
-        let named =
-            MemberHealth { id: "aa22".to_owned(), name: "two:7000".to_owned(), ..MemberHealth::default() };
-        report.health.members.push(named);
-        let id_of = |name: &str| {
-            find_node(&report, name).map(|node| node.id.as_str()).map_err(|error| error.to_string())
-        };
-        for name in ["aa22", "10.0.0.2:7000", "two:7000", "two"] {
-            assert_eq!(id_of(name), Ok("aa22"), "{name}");
-        }
-        assert_eq!(id_of("aa1"), Ok("aa11"));
-        assert!(id_of("aa").is_err_and(|why| why.contains("several")));
-        assert!(id_of("bb").is_err_and(|why| why.contains("unknown node")));
-        assert!(id_of("").is_err());
-    }
 }

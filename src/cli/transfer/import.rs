@@ -15,7 +15,7 @@ use anyhow::{Context, anyhow, bail};
 use super::source::Source;
 use super::verify::{self, Compared};
 use super::{LiveImport, ProgressTimer, Report};
-use crate::health::Output;
+use crate::output::Output;
 use crate::target::require_larder;
 use larder_base::clock::Clock;
 use larder_base::text::human_memory;
@@ -129,7 +129,10 @@ impl LiveImport {
 
     /// Pauses the writes of all sources for this time, unless the user has stopped the writers.
     fn pause(&self, sources: &[Source], seconds: u64) -> anyhow::Result<()> {
-        for source in sources.iter().filter(|_| self.pause_seconds > 0) {
+        if self.pause_seconds == 0 {
+            return Ok(());
+        }
+        for source in sources {
             source.pause(seconds)?;
         }
         Ok(())
@@ -163,8 +166,11 @@ impl LiveImport {
                 scope.spawn(move || self.keep_paused(sources, &end));
                 sources.iter().map(Source::end_stream).collect::<anyhow::Result<Vec<_>>>()
             });
-            for source in sources.iter().filter(|_| snapshots.is_err()) {
-                source.progress.is_cancelled.store(true, Ordering::Release);
+            // The threads follow their streams until these end, so the join below would wait for ever.
+            if snapshots.is_err() {
+                for source in sources {
+                    source.progress.is_cancelled.store(true, Ordering::Release);
+                }
             }
             let copiers = join_all(threads)?.into_iter().flatten();
             let mut skipped = SkippedKeys::default();

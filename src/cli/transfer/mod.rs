@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 
-use crate::health::Output;
+use crate::output::Output;
 pub use export::ExportArgs;
 use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_config::Config;
@@ -130,7 +130,7 @@ impl Transfer {
             Self::Export(args) => export::run(server, args, report)?,
             Self::Upgrade { force } => upgrade::run(server, *force, report)?,
         };
-        Ok(Output { text, exit_code: 0 })
+        Ok(Output::success(text))
     }
 }
 

@@ -1,47 +1,32 @@
 //! `larder status`: the verdict of an overview, its failed checks and its nodes, as plain text.
+//!
+//! `larder top` and `larder cluster status` show the same parts.
 
-use crate::health::{HealthReport, MemberHealth, Output, line};
+use std::collections::BTreeMap;
+
+use crate::health::{HealthReport, line};
+use crate::output::Output;
 use crate::table::Table;
 use crate::watch::fetch;
-use larder_base::text::{count, size};
+use larder_base::text::{count, counted, size};
 use larder_client::endpoint::ServerTarget;
-use larder_cluster::health::Health;
 use larder_hub::overview::model::{Check, Load, NodeRow, Overview};
 
 /// Runs `larder status`. The error is one line for the user.
 pub fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
     let overview = fetch(target)?;
-    let report = health(&overview);
-    Ok(report.output(if json { report.render(true) } else { summary(&overview) }))
+    let report = HealthReport::of(&overview);
+    Ok(report.output(if json { format!("{}\n", report.json()) } else { summary(&overview) }))
 }
 
-/// The verdict of an overview, in the form that `larder cluster status` shares.
-pub fn health(overview: &Overview) -> HealthReport {
-    let member = |node: &NodeRow| MemberHealth {
-        id: node.id.clone(),
-        name: node.name.clone(),
-        address: node.address.clone(),
-        state: node.condition.name().to_owned(),
-        down_since_ms: node.down_since_ms,
-        shortfall: None,
-    };
-    HealthReport {
-        // The overview has it among its checks.
-        loss: None,
-        health: Health {
-            verdict: overview.health,
-            reason: overview.reason.clone(),
-            next_step: overview.next_step.clone(),
-            survivable_failures: overview.survivable_failures,
-        },
-        members: overview.nodes.iter().filter(|_| overview.is_cluster).map(member).collect(),
-        client_address: None,
-    }
-}
-
-/// The verdict, the state of a rollout, the failed checks, and the table of the nodes.
+/// The findings, and the table of the nodes.
 pub fn summary(overview: &Overview) -> String {
-    let mut text = health(overview).text(overview.at_ms);
+    format!("{}\n{}", findings(overview), node_table(overview).text())
+}
+
+/// The verdict, the state of a rollout, and the failed checks.
+pub fn findings(overview: &Overview) -> String {
+    let mut text = HealthReport::of(overview).text(overview.at_ms);
     if let Some(rollout) = rollout(overview) {
         text += &line("rollout", &rollout);
     }
@@ -51,7 +36,7 @@ pub fn summary(overview: &Overview) -> String {
     for check in overview.checks.iter().filter(|check| !check.is_ok) {
         text += &line("check", &finding(check));
     }
-    format!("{text}\n{}", node_table(overview).text())
+    text
 }
 
 /// Whether the next node may stop; `None` for a single server.
@@ -81,9 +66,31 @@ pub fn finding(check: &Check) -> String {
     }
 }
 
+/// The migrations, one text for each pair of nodes, as in `128 slots from cache-1 to cache-4`.
+pub fn migrations(overview: &Overview) -> Vec<String> {
+    let mut pairs = BTreeMap::new();
+    for run in overview.slots.iter().filter(|run| run.target.is_some()) {
+        *pairs.entry((run.owner, run.target)).or_insert(0) +=
+            u64::from(run.end.saturating_sub(run.start)) + 1;
+    }
+    let route = |owner, target| format!("from {} to {}", name_of(overview, owner), name_of(overview, target));
+    let slots = pairs
+        .into_iter()
+        .map(|((owner, target), slots)| format!("{} {}", counted(slots, "slot"), route(owner, target)));
+    let databases = overview.databases.iter().filter(|database| database.target.is_some());
+    let databases = databases
+        .map(|database| format!("database {} {}", database.db, route(database.owner, database.target)));
+    slots.chain(databases).collect()
+}
+
+/// The name of the node at a position of [`Overview::nodes`].
+pub fn name_of(overview: &Overview, node: Option<usize>) -> &str {
+    node.and_then(|node| overview.nodes.get(node)).map_or("no owner", |node| &node.name)
+}
+
 /// The nodes with their state, contents and place.
 pub fn node_table(overview: &Overview) -> Table<'_, NodeRow> {
-    named_nodes(overview)
+    named_nodes(&overview.nodes)
         .right("memory", measured(memory))
         .right("keys", measured(|load| count(load.keys)))
         .right("slots", |node| if overview.is_cluster { count(node.slots.into()) } else { String::new() })
@@ -93,8 +100,8 @@ pub fn node_table(overview: &Overview) -> Table<'_, NodeRow> {
 }
 
 /// The first columns of a table of the nodes: name and state.
-pub fn named_nodes(overview: &Overview) -> Table<'_, NodeRow> {
-    Table::new(&overview.nodes)
+pub fn named_nodes(nodes: &[NodeRow]) -> Table<'_, NodeRow> {
+    Table::new(nodes)
         .left("node", |node| node.name.clone())
         .left("state", |node| node.condition.name().to_owned())
 }

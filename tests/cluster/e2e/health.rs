@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
+use serde_json::{Value, json};
+
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::http;
@@ -73,7 +75,8 @@ fn a_failed_node_stays_listed_until_it_is_drained() {
             let parts = [
                 r#""health":"degraded""#,
                 r#""survivable_failures":0"#,
-                r#""state":"down","down_since_ms":1"#,
+                r#""state":"down""#,
+                r#""down_since_ms":1"#,
             ];
             check(&larder(port, &[words, &["--json"]].concat()), 2, "{", &parts);
         }
@@ -105,9 +108,48 @@ fn a_cluster_without_a_quorum_is_down() {
     cluster.kill(1);
     cluster.kill(2);
     wait_for_status(&cluster, "1 of 3 voters");
+    let parts = ["larder cluster recover", "this node is without a quorum", " unreachable "];
     for port in [cluster.address(0), gateway(&cluster, 0)] {
-        check(&larder(port, &["cluster", "status"]), 3, "health   down: ", &["larder cluster recover"]);
+        check(&larder(port, &["cluster", "status"]), 3, "health   down: ", &parts);
     }
+}
+
+/// The object of `larder cluster status --json`.
+#[track_caller]
+pub fn status_json(address: SocketAddr) -> Value {
+    let finished = larder(address, &["cluster", "status", "--json"]);
+    serde_json::from_str(&finished.stdout).unwrap_or_else(|_| panic!("no JSON: {}", finished.all()))
+}
+
+#[test]
+fn status_shows_every_node_and_every_migration() {
+    let mut cluster = Cluster::start(3, &["--cluster-replicas", "0"]);
+    cluster.wait_ok();
+    let leader = cluster.leader();
+    // This node does not answer, so its part of the new node's share stays on the way.
+    let paused = (leader + 1) % 3;
+    let source = cluster.id(paused);
+    cluster.signal(paused, "STOP");
+    let new = cluster.join();
+    let mut status = Value::Null;
+    cluster.wait("the new node is up, and only the paused one has slots for it", || {
+        status = status_json(cluster.address(leader));
+        let list = |name: &str| status[name].as_array().cloned().unwrap_or_default();
+        let migrations = list("migrations");
+        list("nodes").iter().filter(|node| node["condition"] == "up").count() == 3
+            && !migrations.is_empty()
+            && migrations.iter().all(|migration| migration["source"] == source)
+    });
+    assert_eq!(status["migrations"][0]["target"], cluster.id(new), "{status}");
+    let facts = ["node_state", "leader", "notes"].map(|name| status[name].clone());
+    assert_eq!(facts, [json!("serving"), json!(cluster.id(leader)), json!([])], "{status}");
+
+    let text = larder(cluster.address(leader), &["cluster", "status"]).stdout;
+    for (number, state, id) in [(new, " up ", cluster.id(new)), (paused, " unreachable ", source)] {
+        let cells = [state, &cluster.address(number).to_string(), &id[..8]].map(str::to_owned);
+        assert!(text.lines().any(|line| cells.iter().all(|cell| line.contains(cell))), "{text}");
+    }
+    assert!(text.contains("\nmoving   1,36"), "{text}");
 }
 
 #[test]

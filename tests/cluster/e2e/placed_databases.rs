@@ -1,6 +1,8 @@
 //! The place of the databases 1 to 15, as operators and cluster clients see it.
 
-use crate::health::{PORTS, gateway, larder};
+use serde_json::json;
+
+use crate::health::{PORTS, gateway, larder, status_json};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 
@@ -24,26 +26,24 @@ fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
     client.check_all("RPUSH queue a b => 2\nSET other c => OK");
     cluster.wait_ok();
 
-    let run = |words: &[&str]| larder(cluster.address(0), words);
     for number in [1, 2] {
         let id = cluster.id(number);
         move_database(&cluster, number);
-        let json = run(&["cluster", "status", "--json"]).stdout;
-        let (_, databases) = json.split_once(r#""databases":"#).expect("a list of databases");
-        let place = format!(r#"[{{"database":1,"node":"{id}","target":"{id}","replicas":[""#);
-        assert!(databases.starts_with(&place) && databases.contains(r#""],"keys":2,"bytes":"#), "{json}");
+        let status = status_json(cluster.address(0));
+        assert_eq!(status["databases"], json!([{ "database": 1, "node": id, "target": id }]), "{status}");
         client.check("LLEN queue", "2");
 
         let mut owner = cluster.connect(number);
+        let databases = owner.line("CLUSTER DATABASES").to_string().replace('"', "");
+        assert!(databases.contains("keys, 2, bytes, ") && !databases.contains("replicas, []"), "{databases}");
         owner.check("CLUSTER COUNTKEYSINSLOT 16384", "-ERR Invalid slot");
         assert_eq!(cluster.info(number, "cluster_slots_assigned"), "16384");
         assert!(owner.line("CLUSTER NODES").text().split([' ', '-', '\n']).all(|word| word != "16384"));
     }
-    let text = run(&["cluster", "status"]).stdout;
+    let text = larder(cluster.address(0), &["cluster", "status"]).stdout;
     let row =
         text.lines().skip_while(|line| !line.starts_with("database")).nth(1).expect("a table of databases");
-    let cells: Vec<&str> = row.split_whitespace().collect();
-    assert!(cells[0] == "1" && cluster.id(2).starts_with(cells[1]) && cells[4] == "2", "{text}");
+    assert!(row.starts_with("1 ") && row.ends_with(&cluster.id(2)[..8]), "{text}");
 
     let id = cluster.id(0);
     operator

@@ -75,7 +75,9 @@ fn a_drain_says_what_will_not_fit() {
     let status = || larder(&cluster, 1, &["status"]).stdout;
     assert!(!status().contains(NO_ROOM), "a third of the memory is used: {}", status());
     fill(1_500..6_000);
-    cluster.wait("the status says what will not fit", || status().contains(NO_ROOM));
+    cluster.wait("the status says what will not fit", || {
+        status().lines().any(|line| line.starts_with("memory   if ") && line.contains(NO_ROOM))
+    });
 
     let shortfall = format!("health_shortfall_{}", cluster.id(0));
     cluster.wait("the forecast has the first node", || {

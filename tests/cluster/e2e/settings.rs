@@ -196,17 +196,20 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
         assert!(parameter(&cluster, number, "maxmemory-policy").contains("noeviction"));
     }
     let own = cluster.address(0);
-    let status = larder(own, &["cluster", "status"]).stdout;
-    let differences: Vec<&str> = status.lines().filter(|line| line.starts_with("differs")).collect();
-    assert!(differences.len() == 1 && differences[0].starts_with("differs  timeout is '0' at "), "{status}");
-    assert!(differences[0].ends_with(&format!("'777' at {own}")), "{status}");
+    let status = || larder(own, &["cluster", "status"]).stdout;
+    cluster.wait("the status shows one difference", || {
+        let status = status();
+        status.contains("Settings: timeout is 777 on ")
+            && status.contains(", but 0 on ")
+            && !status.contains("also differ")
+    });
     let json = larder(own, &["cluster", "status", "--json"]).stdout;
-    assert!(json.contains(&format!(r#"{{"value":"777","nodes":["{own}"]}}"#)), "{json}");
+    assert!(json.contains(r#""finding":"timeout is 777 on "#), "{json}");
 
     let words = ["cluster", "config", "set", "timeout", "888", "slowlog-log-slower-than", "-1"];
     assert_eq!(larder(gateway(&cluster, 0), &words).stdout, "changed at 3 nodes\n");
     assert!(parameter(&cluster, 2, "timeout").contains("888"));
-    assert!(!larder(own, &["cluster", "status"]).stdout.contains("differs"));
+    cluster.wait("the status shows no difference", || !status().contains("Settings: "));
     let lost = cluster.address(2);
     cluster.kill(2);
     let failed = larder(own, &words);

@@ -194,7 +194,7 @@ fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
         tool::run(command.args(words).args(["-p", &server.port()]).env("REDISCLI_AUTH", variable), b"")
     };
-    for subcommand in ["top", "status", "ping"] {
+    for subcommand in ["top", "status", "events"] {
         let refused = run(&[subcommand], "");
         assert!(refused.status.code() == Some(1) && refused.stderr.contains("with -a"), "{}", refused.all());
         for accepted in [run(&[subcommand], "secret"), run(&[subcommand, "-a", "secret"], "wrong")] {

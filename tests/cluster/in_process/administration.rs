@@ -2,9 +2,13 @@
 
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::{SlotTable, TableChange};
+use larder::command::acl::rules;
+use larder::command::acl::sources::NO_CALLER;
+use larder::config::Config;
 use larder::hub::cluster::{AdminError, AdminRequest, NodeState, PeerStatus};
 use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder::monitor::{Exporter, NotReady, readiness};
+use serde_json::{Value, json};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
@@ -45,40 +49,55 @@ fn with_a_migration(table: &SlotTable) -> Arc<SlotTable> {
     Arc::new(table)
 }
 
+/// Takes OVERVIEW from the default user. No thread of these nodes would make an overview.
+fn forbid_overview(node: &Node) {
+    let rules = "on nopass ~* &* +@all -overview";
+    let user = rules::parse("default", rules, Config::default().acl_pubsub_default).expect("valid rules");
+    node.hub.security.users.change(&node.hub.clients, NO_CALLER, |sources| {
+        sources.local.insert("default".to_owned(), Arc::new(user));
+    });
+}
+
 #[test]
-fn status_shows_every_node_and_every_migration() {
+fn status_shows_the_nodes_and_the_slot_table_to_a_restricted_user() {
     let (nodes, table) = cluster(3);
     let table = with_a_migration(&table);
     for node in &nodes {
         node.follow(&table);
     }
+    forbid_overview(&nodes[1]);
     let shown = printed(&larder(&nodes[1], &["status"]));
     for node in &nodes {
-        let start = &node.id.to_string()[..8];
-        assert!(shown.lines().any(|line| line.starts_with(start) && line.contains("33.3 %")), "{shown}");
-        assert!(shown.contains(&node.address.to_string()), "{shown}");
+        let cells = [node.address.to_string(), node.id.to_string()[..8].to_owned()];
+        assert!(shown.lines().any(|line| cells.iter().all(|cell| line.contains(cell))), "{shown}");
     }
-    for part in
-        ["version 3, generation 0", "3 of 3 have this slot table", "term 3", "1 migration in progress"]
-    {
+    for part in [
+        "health   ok: 3 nodes serve all slots",
+        "version 3, generation 0",
+        "leader   node-0 (a0a0a0a0) at ",
+        ", term 3",
+        "1 migration in progress",
+        "no overview: NOPERM",
+    ] {
         assert!(shown.contains(part), "{part} not in\n{shown}");
     }
-    let (_, end) = table.merged_ranges(id(0))[0];
-    assert!(shown.contains(&format!("{end}-{end}")), "{shown}");
 
-    let json = printed(&larder(&nodes[1], &["status", "--json"]));
-    assert!(json.starts_with("{\"state\":\"ok\",\"name\":\"larder\"") && json.ends_with("}\n"), "{json}");
-    for part in [
-        format!("\"leader\":\"{}\"", id(0)),
-        "\"version\":3,\"generation\":0".to_owned(),
-        "\"node_state\":\"serving\",\"node_state_reason\":\"\"".to_owned(),
-        "\"rebalance_eta_ms\":null,\"migrations_active\":1".to_owned(),
-        "\"nodes_with_same_table\":3,".to_owned(),
-        format!("\"slots\":\"{end}-{end}\",\"source\":\"{}\",\"target\":\"{}\"", id(0), id(1)),
+    let printed = printed(&larder(&nodes[1], &["status", "--json"]));
+    let status: Value = serde_json::from_str(&printed).expect("one object");
+    for (name, value) in [
+        ("health", json!("ok")),
+        ("state", json!("ok")),
+        ("name", json!("larder")),
+        ("leader", json!(id(0).to_string())),
+        ("version", json!(3)),
+        ("generation", json!(0)),
+        ("node_state", json!("serving")),
+        ("node_state_reason", json!("")),
+        ("rebalance_eta_ms", Value::Null),
+        ("migrations_active", json!(1)),
     ] {
-        assert!(json.contains(&part), "{part} not in\n{json}");
+        assert_eq!(status.get(name), Some(&value), "{name} in {status}");
     }
-    assert_eq!(json.matches("\"error\":\"\"").count(), 3, "{json}");
 }
 
 #[test]
@@ -95,6 +114,7 @@ fn status_estimates_the_end_of_rebalancing() {
     let left = table.misplaced_slots().len();
     let table = Arc::new(table);
     nodes[0].follow(&table);
+    forbid_overview(&nodes[0]);
     let hub = &nodes[0].hub;
     let to_go = |shown: &str| shown.contains(", about ");
     assert!(!to_go(&printed(&larder(&nodes[0], &["status"]))), "no estimate without a past migration");
@@ -148,8 +168,9 @@ fn status_works_while_a_node_does_not_answer() {
     let gone = start_node(1).address.port();
     let table = Arc::new(bootstrapped_table(vec![member(0, node.address.port()), member(1, gone)]));
     node.follow(&table);
+    forbid_overview(&node);
     let shown = printed(&larder(&node, &["status"]));
-    assert!(shown.contains(&format!("cannot connect to 127.0.0.1:{gone}")), "{shown}");
+    assert!(shown.contains(&format!("127.0.0.1:{gone}")), "{shown}");
     let said = refused(&larder(&node, &["wait", "--size", "2", "--timeout", "1"]));
     assert!(said.contains("timeout after 1 s") && said.contains("cannot connect"), "{said}");
 }

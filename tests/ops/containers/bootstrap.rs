@@ -46,13 +46,9 @@ fn five_containers_form_a_cluster_within_three_seconds() {
         let larder = |words: &[&str]| engine.docker(&[&["exec", &one.name, "/larder"], words].concat());
         assert_eq!(larder(&["cluster", "wait", "--size", "5", "--timeout", "10"]), "5 nodes serve all slots");
         let table = larder(&["cluster", "status"]);
-        assert!(table.contains("health   ok") && table.matches(" serving\n").count() >= 4, "{table}");
+        assert!(table.contains("health   ok") && table.matches(" up ").count() == 5, "{table}");
         let json = larder(&["cluster", "status", "--json"]);
-        assert_eq!(
-            json.matches("\"node_state\":\"serving\"").count(),
-            6,
-            "the cluster and five nodes: {json}"
-        );
+        assert_eq!(json.matches(r#""condition":"up""#).count(), 5, "{json}");
         assert_eq!(addresses(&project).len(), 5);
         project.wait("the health check succeeds", || {
             let health = engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &one.name]);

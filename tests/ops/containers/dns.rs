@@ -148,11 +148,18 @@ fn a_aaaa_and_srv_records_are_resolved() {
         let took = engine.wait(what, &[net.name_of(0)], || form_one_cluster(&addresses));
         println!("measured: {what} after {took:.1?}");
         for name in [HOSTS[1], SIX] {
-            let said = engine.docker(&["exec", &net.name_of(0), "/larder", "ping", "--host", name]);
+            let said = engine.docker(&["exec", &net.name_of(0), "/larder", "cli", "--host", name, "PING"]);
             assert_eq!(said, "PONG", "{name}");
         }
-        let said =
-            engine.try_docker(&["exec", &net.name_of(0), "/larder", "ping", "--host", "no.cache.test"]);
+        let said = engine.try_docker(&[
+            "exec",
+            &net.name_of(0),
+            "/larder",
+            "cli",
+            "--host",
+            "no.cache.test",
+            "PING",
+        ]);
         assert!(!said.status.success() && said.stderr.contains("no.cache.test"), "{}", said.all());
     });
 }

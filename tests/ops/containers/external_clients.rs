@@ -89,6 +89,6 @@ fn external_clients_get_reachable_addresses() {
         let mut status = Command::new(env!("CARGO_BIN_EXE_larder"));
         let status = tool::run(status.args(["cluster", "status", "--port", "7002"]), b"").all();
         assert!(PUBLISHED.iter().all(|address| status.contains(address)), "{status}");
-        assert_eq!(status.matches(" serving").count(), 4, "this node, and each of three: {status}");
+        assert_eq!(status.matches(" up ").count(), 3, "{status}");
     });
 }

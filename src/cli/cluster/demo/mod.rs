@@ -15,9 +15,10 @@ use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 
 use super::POLL_INTERVAL;
-use super::collect::ClusterReport;
+use super::wait::Round;
 use crate::cluster::demo::nodes::{MAXMEMORY, NODES, Node};
 use crate::cluster::demo::story::Story;
+use crate::output::say;
 use crate::signals;
 use crate::watch::events::timed_line;
 use crate::watch::fetch;
@@ -44,14 +45,11 @@ pub struct DemoArgs {
     crash_after: u64,
 }
 
-/// Prints text for the user.
-type Printer<'a> = &'a dyn Fn(&str) -> anyhow::Result<()>;
-
 /// Runs the nodes until a signal arrives. The error is one line for the user.
-pub fn run(args: &DemoArgs, print: Printer<'_>) -> anyhow::Result<()> {
+pub fn run(args: &DemoArgs) -> anyhow::Result<()> {
     let stop = signals::watch().context("cannot install signal handlers")?;
     let mut nodes = nodes::plan(args.port)?;
-    print(&format!("Starting {NODES} nodes with {MAXMEMORY} of memory each ...\n"))?;
+    say(&format!("Starting {NODES} nodes with {MAXMEMORY} of memory each ...\n"))?;
     for node in &mut nodes {
         node.start()?;
     }
@@ -62,10 +60,10 @@ pub fn run(args: &DemoArgs, print: Printer<'_>) -> anyhow::Result<()> {
         let gateways = nodes.iter().map(|node| node.gateway.target()).collect();
         traffic::start(gateways).context("cannot start the traffic")?;
     }
-    print(&introduction(&nodes, args))?;
-    supervise(&mut nodes, args, &stop, print)?;
+    say(&introduction(&nodes, args))?;
+    supervise(&mut nodes, args, &stop)?;
     drop(nodes);
-    print("The nodes have stopped.\n")
+    say("The nodes have stopped.\n")
 }
 
 /// Waits until the nodes serve all slots. Returns false if a signal arrives first.
@@ -78,8 +76,8 @@ fn wait_until_formed(nodes: &mut [Node], stop: &Receiver<()>) -> anyhow::Result<
                 bail!("{} has ended at its start", node.name);
             }
         }
-        let problem = match ClusterReport::collect(&target) {
-            Ok(report) => report.first_problem(NODES),
+        let problem = match Round::ask(&target) {
+            Ok(round) => round.first_problem(NODES),
             Err(error) => Some(format!("{error:#}")),
         };
         let Some(problem) = problem else { return Ok(true) };
@@ -91,14 +89,9 @@ fn wait_until_formed(nodes: &mut [Node], stop: &Receiver<()>) -> anyhow::Result<
 }
 
 /// Until a signal arrives: crashes a node once, starts each node that has ended again, and says what happens.
-fn supervise(
-    nodes: &mut [Node],
-    args: &DemoArgs,
-    stop: &Receiver<()>,
-    print: Printer<'_>,
-) -> anyhow::Result<()> {
+fn supervise(nodes: &mut [Node], args: &DemoArgs, stop: &Receiver<()>) -> anyhow::Result<()> {
     let clock = Clock::system();
-    let say = |text: String| print(&timed_line(clock.wall_ms(), false, &text));
+    let tell = |text: String| say(&timed_line(clock.wall_ms(), false, &text));
     let mut story = Story::new(clock.wall_ms());
     let mut crash_second = Some(args.crash_after).filter(|second| *second > 0);
     let mut restart_seconds = [None; NODES];
@@ -106,7 +99,7 @@ fn supervise(
         let now_second = clock.mono_ns() / 1_000_000_000;
         if crash_second.is_some_and(|second| second <= now_second) {
             let last = &mut nodes[NODES - 1];
-            say(format!("the demo kills {}", last.name))?;
+            tell(format!("the demo kills {}", last.name))?;
             last.kill();
         }
         for (node, restart_second) in nodes.iter_mut().zip(&mut restart_seconds) {
@@ -118,11 +111,16 @@ fn supervise(
                 // A second crash before the healing could lose the quorum.
                 crash_second = None;
                 *restart_second = Some(now_second + DOWN_SECONDS);
-                say(format!("{} has ended; the demo starts it again in {DOWN_SECONDS} s", node.name))?;
+                tell(format!("{} has ended; the demo starts it again in {DOWN_SECONDS} s", node.name))?;
             }
-            if restart_second.take_if(|second| *second <= now_second).is_some() {
+            if restart_second.is_some_and(|second| second <= now_second) {
+                *restart_second = None;
                 node.start()?;
-                say(format!("{} starts without keys; `{}` crashes it again", node.name, kill_command(node)))?;
+                tell(format!(
+                    "{} starts without keys; `{}` crashes it again",
+                    node.name,
+                    kill_command(node)
+                ))?;
             }
         }
         // A node that has just started knows little of the cluster. If the oldest one does not answer, the next round asks again.
@@ -130,7 +128,7 @@ fn supervise(
         if let Some(oldest) = running.min_by_key(|node| node.started_ms)
             && let Ok(overview) = fetch(&oldest.client.target())
         {
-            print(&story.news(overview))?;
+            say(&story.news(overview))?;
         }
     }
     Ok(())

@@ -29,7 +29,8 @@ use std::io::{self, IsTerminal};
 use anyhow::Context;
 use clap::Args;
 
-use crate::health::Output;
+use crate::health::HealthReport;
+use crate::output::Output;
 use crate::watch::{fetch, report};
 use larder_client::endpoint::ServerTarget;
 use larder_hub::overview::model::Overview;
@@ -54,7 +55,7 @@ pub struct TopArgs {
 /// One line for the user, if the first request or the terminal fails. Later requests that fail show on the screen.
 pub fn run(target: &ServerTarget, args: TopArgs) -> anyhow::Result<Output> {
     let overview = fetch(target)?;
-    let health = report::health(&overview);
+    let health = HealthReport::of(&overview);
     if args.json {
         return Ok(health.output(serde_json::to_string(&overview)? + "\n"));
     }
@@ -62,7 +63,7 @@ pub fn run(target: &ServerTarget, args: TopArgs) -> anyhow::Result<Output> {
         return Ok(health.output(plain_text(&overview, target)));
     }
     terminal::show(target, overview).context("cannot use the terminal; try `larder top --once`")?;
-    Ok(Output { text: String::new(), exit_code: 0 })
+    Ok(Output::default())
 }
 
 /// The report of `--once`: that of `larder status`, and the sections that it lacks.

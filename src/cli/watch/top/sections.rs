@@ -2,6 +2,7 @@
 
 use ratatui::text::Span;
 
+use crate::health::downtime;
 use crate::table::Table;
 use crate::target::address_flags;
 use crate::watch::advise::RULES_NOTE;
@@ -61,7 +62,7 @@ pub fn placement(overview: &Overview, width: usize) -> Lines {
     for database in &overview.databases {
         body.extend(labelled(
             &format!("db {}", database.db),
-            slots::name_of(overview, database.owner),
+            report::name_of(overview, database.owner),
             PLAIN,
             width,
         ));
@@ -71,14 +72,14 @@ pub fn placement(overview: &Overview, width: usize) -> Lines {
 
 /// The migrations, one in each line.
 pub fn migrations(overview: &Overview, width: usize) -> Lines {
-    slots::migrations(overview).iter().flat_map(|text| labelled("moving", text, WARNING, width)).collect()
+    report::migrations(overview).iter().flat_map(|text| labelled("moving", text, WARNING, width)).collect()
 }
 
 /// The nodes that are down, and those that wait for something.
 pub fn absences(overview: &Overview, width: usize) -> Lines {
     let mut lines = Lines::new();
-    for member in report::health(overview).members {
-        if let Some(downtime) = member.downtime(overview.at_ms) {
+    for member in &overview.nodes {
+        if let Some(downtime) = downtime(member, overview.at_ms) {
             lines.extend(labelled("down", &format!("{} is {downtime}", member.name), BAD, width));
         }
     }
@@ -102,7 +103,7 @@ pub fn highlights(overview: &Overview, width: usize) -> Lines {
     let room = width.saturating_sub(LABEL_WIDTH);
     let hot_keys = overview.hot_keys.iter().map(|hot| format!("{} ({}/s)", hot.key, count(hot.per_second)));
     // Without a curve, the sentences add nothing to the charts.
-    let advice = overview.advice.sentences.first().filter(|_| !overview.advice.curve.is_empty());
+    let advice = if overview.advice.curve.is_empty() { None } else { overview.advice.sentences.first() };
     let mut lines = labelled("hot keys", &lines::listed(&hot_keys.collect::<Vec<_>>(), room), PLAIN, width);
     lines.extend(gain_and_cost_of_guard(overview, width));
     lines.extend(labelled("advice", advice.map_or("", String::as_str), PLAIN, width));

@@ -1,13 +1,10 @@
 //! The hash slots by owner. Each node has a lane from the first slot to the last, which is filled where it owns them.
 
-use std::collections::BTreeMap;
-
 use ratatui::text::{Line, Span};
 
 use crate::table::Table;
 use crate::watch::top::lines::{self, ACCENT, BAD, FAINT, Lines, PLAIN, WARNING};
 use larder_base::slot::SLOT_COUNT;
-use larder_base::text::counted;
 use larder_hub::overview::model::{Condition, NodeRow, Overview, SlotRun};
 
 /// The least width of a lane, with the gap before it. It has room for the title.
@@ -67,26 +64,4 @@ fn lane(runs: &[SlotRun], node: Option<usize>, cells: usize) -> Line<'static> {
         }
     };
     (0..cells).map(cell).collect()
-}
-
-/// The migrations, one text for each pair of nodes, as in `128 slots from cache-1 to cache-4`.
-pub fn migrations(overview: &Overview) -> Vec<String> {
-    let mut pairs = BTreeMap::new();
-    for run in overview.slots.iter().filter(|run| run.target.is_some()) {
-        *pairs.entry((run.owner, run.target)).or_insert(0) +=
-            u64::from(run.end.saturating_sub(run.start)) + 1;
-    }
-    let route = |owner, target| format!("from {} to {}", name_of(overview, owner), name_of(overview, target));
-    let slots = pairs
-        .into_iter()
-        .map(|((owner, target), slots)| format!("{} {}", counted(slots, "slot"), route(owner, target)));
-    let databases = overview.databases.iter().filter(|database| database.target.is_some());
-    let databases = databases
-        .map(|database| format!("database {} {}", database.db, route(database.owner, database.target)));
-    slots.chain(databases).collect()
-}
-
-/// The name of the node at a position of [`Overview::nodes`].
-pub fn name_of(overview: &Overview, node: Option<usize>) -> &str {
-    node.and_then(|node| overview.nodes.get(node)).map_or("no owner", |node| &node.name)
 }

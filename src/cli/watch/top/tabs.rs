@@ -72,13 +72,13 @@ fn first(view: View<'_>) -> Lines {
 /// The charts, the nodes, some `facts`, and as many events as fit.
 fn main_column(view: View<'_>, facts: Lines) -> Lines {
     let View { overview, endpoint, period, width, height } = view;
-    let table = report::named_nodes(overview)
+    let table = report::named_nodes(&overview.nodes)
         .right("memory", measured(report::memory))
         .right("requests", measured(|load| rate(load.requests)))
         .right("keys", measured(|load| count(load.keys)))
         .left("zone", |node| node.zone.clone());
     let mut nodes = slots::with_lanes(overview, &table, width);
-    let moving = listed(&slots::migrations(overview), width.saturating_sub(LABEL_WIDTH));
+    let moving = listed(&report::migrations(overview), width.saturating_sub(LABEL_WIDTH));
     nodes.extend(labelled("moving", &moving, WARNING, width));
     nodes.extend(sections::absences(overview, width));
     let welcome = sections::welcome(overview, endpoint, width);

@@ -1,0 +1,46 @@
+//! The state of one node and of its slot table, from CLUSTER INFO.
+
+use larder_client::connection::{Fields, ServerConnection};
+
+/// The fields of CLUSTER INFO. One that the node's release lacks is empty.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterInfo(pub Fields);
+
+impl ClusterInfo {
+    /// Asks a node at its client port.
+    pub fn query(connection: &mut ServerConnection) -> anyhow::Result<Self> {
+        let mut fields = connection.call_fields(&["CLUSTER", "INFO"])?;
+        // Only INFO has the colons in a reason, since clients split CLUSTER INFO at each colon.
+        fields.extend(connection.call_fields(&["INFO", "cluster"])?);
+        Ok(Self(fields))
+    }
+
+    pub fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.text(name).parse().ok()
+    }
+
+    /// The ids of the voters.
+    pub fn voters(&self) -> Vec<&str> {
+        self.text("cluster_voters").split(',').filter(|id| !id.is_empty()).collect()
+    }
+
+    /// The state of the node with its reason. It completes "the node is".
+    pub fn node_state(&self) -> String {
+        let state = match self.text("cluster_node_state") {
+            "discovering" => "looking for its cluster",
+            "lease_expired" => "without a quorum",
+            "left" => "no longer a member",
+            state => state,
+        };
+        match (state, self.text("cluster_node_state_reason")) {
+            (state, "") => state.to_owned(),
+            // A node has no state in the cluster before it has loaded its snapshot.
+            ("standalone", progress) => progress.to_owned(),
+            (state, reason) => format!("{state}: {reason}"),
+        }
+    }
+}
