@@ -4,8 +4,9 @@ import pathlib
 import re
 import subprocess
 
-BENCHMARKS = pathlib.Path(__file__).resolve().parent / "README.md"
-FRONT_PAGE = BENCHMARKS.parents[2] / "README.md"
+REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
+BENCHMARKS = REPOSITORY / "docs/benchmarks.md"
+FRONT_PAGE = REPOSITORY / "README.md"
 
 
 def version_line(program):
