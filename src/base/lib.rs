@@ -5,7 +5,7 @@
 //! rng      seedable random numbers           long_double  arithmetic of INCRBYFLOAT
 //! lock     mutexes without poisoning         text         numbers and names for people
 //! slot     hash tag, CRC16, hash slot        glob         patterns of KEYS, SCAN and PSUBSCRIBE
-//! limits   every fixed bound                 version      versions of Redis and Larder
+//! limits   shared fixed bounds               version      versions of Redis and Larder
 //! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
 //! format   levels of the cluster's formats   file         creates files with safe modes
 //! rules/   options for keys with a prefix    os/          all that differs between Linux and macOS

@@ -1,5 +1,5 @@
-//! Server: sockets, tasks and timers for clients. The worker that owns a connection executes its commands in
-//! place. This layer does not know what a command means.
+//! Sockets, tasks and timers for clients. The worker that owns a connection executes its commands in
+//! place. This crate does not know what a command means.
 //!
 //! Threads: one accepts connections and runs the shutdown, `threads` workers serve clients, one runs long
 //! scripts, and one does the periodic work.

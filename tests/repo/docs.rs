@@ -22,6 +22,9 @@ use support::pages::{self, FRONT_PAGE, all_pages, files, is_build, read};
 /// Updates the tables instead of comparing them.
 const UPDATE: &str = "LARDER_TEST_WRITE_README";
 
+const ARCHITECTURE: &str = "docs/architecture.md";
+const CHANGELOG: &str = "docs/CHANGELOG.md";
+
 /// Maximum size of the front page in bytes, about three minutes read aloud.
 const FRONT_PAGE_MAX_BYTES: usize = 7_000;
 
@@ -190,13 +193,47 @@ fn links_have_targets() {
 
 #[test]
 fn the_map_of_the_sources_names_paths_that_exist() {
-    let source = read("src/lib.rs");
-    let spans = code_spans(&source);
-    let paths: Vec<&String> = spans.iter().filter(|span| span.contains('/') && !span.contains(' ')).collect();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let exists = |name: &str| root.join("src").join(name).exists() || root.join(name).exists();
-    let dead: Vec<_> = paths.iter().filter(|name| !exists(name) && !exists(&format!("{name}.rs"))).collect();
+    let mut paths = code_spans(&read(ARCHITECTURE));
+    paths.retain(|span| span.contains('/'));
+    let dead: Vec<&String> = paths.iter().filter(|name| !path(name).exists()).collect();
     assert!(paths.len() > 50 && dead.is_empty(), "{} paths, missing: {dead:#?}", paths.len());
+}
+
+/// The folders of `src` that are crates.
+fn crates() -> Vec<String> {
+    let manifests = files("src", "/Cargo.toml");
+    let folders = manifests.iter().filter_map(|file| file.strip_prefix("src/")?.strip_suffix("/Cargo.toml"));
+    folders.filter(|folder| !folder.contains('/')).map(str::to_owned).collect()
+}
+
+/// The row of a crate in the picture of the architecture, from the top. The text behind a bar is a caption.
+fn row_of(picture: &str, name: &str) -> usize {
+    let has_name = |line: &str| line.split(' ').take_while(|word| *word != "|").any(|word| word == name);
+    picture.lines().position(has_name).unwrap_or_else(|| panic!("{ARCHITECTURE}: the picture lacks {name}"))
+}
+
+#[test]
+fn the_architecture_shows_each_crate_above_those_that_it_uses() {
+    let text = read(ARCHITECTURE);
+    let picture = pages::blocks(&text, "text")[0];
+    let names = crates();
+    assert!(names.len() > 10, "{names:?}");
+    for name in &names {
+        assert!(text.contains(&format!("\n| `src/{name}` |")), "{ARCHITECTURE}: the table lacks {name}");
+        let row = row_of(picture, name);
+        let manifest = read(&format!("src/{name}/Cargo.toml"));
+        for used in &names {
+            let package = format!("larder-{used}");
+            if manifest.lines().any(|line| line.split(['.', ' ']).next() == Some(package.as_str())) {
+                assert!(row < row_of(picture, used), "{ARCHITECTURE}: {name} uses {used}");
+            }
+        }
+    }
+}
+
+/// The pages that describe this version. The changelog also names things that were removed.
+fn current_pages() -> Vec<String> {
+    all_pages().into_iter().filter(|page| page != CHANGELOG).collect()
 }
 
 /// The help of the subcommands whose flags the pages name on their own.
@@ -239,7 +276,7 @@ fn unknown(span: &str) -> Option<&'static str> {
 #[test]
 fn names_in_the_text_are_those_of_the_program() {
     let mut wrong = Vec::new();
-    for page in all_pages() {
+    for page in current_pages() {
         let spans = code_spans(&read(&page));
         let unknown =
             spans.iter().filter_map(|span| unknown(span).map(|why| format!("{page}: {span}: {why}")));
@@ -263,7 +300,7 @@ fn parse(line: &str) -> Result<(), String> {
 
 #[test]
 fn command_lines_in_the_text_are_valid() {
-    let lines = all_pages().iter().flat_map(|page| code_spans(&read(page))).collect::<Vec<_>>();
+    let lines = current_pages().iter().flat_map(|page| code_spans(&read(page))).collect::<Vec<_>>();
     let wrong: Vec<String> = lines
         .iter()
         .filter(|line| line.starts_with("larder "))

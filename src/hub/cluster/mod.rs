@@ -239,7 +239,7 @@ struct Rebalance {
     started_ms: u64,
 }
 
-/// The cluster, as the layers above see it.
+/// The cluster, as commands, connections and metrics see it.
 #[derive(Debug)]
 pub struct ClusterHandle {
     /// Decides whether this node serves a slot, and names the owner otherwise.

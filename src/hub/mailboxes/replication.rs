@@ -2,7 +2,7 @@
 //!
 //! Each shard numbers the blocks of its replication log, and a replica acknowledges them in order. The replicas of
 //! a slot that count are those in sync, and new ones before this node proposes them as in sync (R7 in
-//! `cluster/README.md`).
+//! `src/cluster/README.md`).
 //!
 //! A *detached* copy is in sync, but gets no changes, as that of a stopped member. The first write to its slot *misses*
 //! it, and replies in that slot then wait until the slot table no longer lists it (R6).

@@ -2,7 +2,7 @@
 //! logged when the state changes. It only reports. [`crate::lease::expiry`] acts when the lease
 //! expires.
 //!
-//! It is published periodically, not computed on request: commands and metrics belong to lower layers, and run
+//! It is published periodically, not computed on request: commands and metrics do not depend on this crate, and run
 //! on other threads.
 
 use std::sync::Arc;

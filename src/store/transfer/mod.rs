@@ -14,7 +14,7 @@
 //! log          the changes of one database in one shard, in order
 //! changes      from the changes of a database to the records of its log
 //! block        a part of the log that replicas apply as a whole
-//! shard_log    a shard's interface to its log, for commands and for the peer layer
+//! shard_log    a shard's interface to its log, for commands and for the crate `peer`
 //! digest       digests of entries, by which a primary and a replica compare their copies
 //! ```
 

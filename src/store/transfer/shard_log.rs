@@ -1,4 +1,4 @@
-//! A shard's interface to its replication log, for commands and for the peer layer.
+//! A shard's interface to its replication log, for commands and for the crate `peer`.
 //!
 //! A block ends between two commands, because it is sealed under the shard's lock. All keys of a command,
 //! transaction or script are in one shard, so replicas never show half of its changes. A script that does not hold
