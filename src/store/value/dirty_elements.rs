@@ -2,7 +2,7 @@
 //!
 //! Sets, hashes and sorted sets in their large form carry a [`DirtyElements`], and so do streams. It is empty
 //! and costs one branch per change until [`start_tracking`](DirtyElements::start_tracking). Lists track changes
-//! on their own (`list/quicklist/delta.rs`).
+//! on their own (`list/quicklist/edit.rs`).
 //!
 //! Only names are recorded; the sender looks up the current elements. A collection that is replaced or copied is
 //! not tracked. A tracker also ends when its names exceed the bounds of `DirtyKeys`. The collection is then sent
@@ -46,16 +46,6 @@ impl TrackerId {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let number = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         Self(NonZeroU64::new(number).unwrap_or(NonZeroU64::MIN))
-    }
-
-    /// The tracker with this number, received from another node. `None` for 0.
-    pub fn from_number(number: u64) -> Option<Self> {
-        NonZeroU64::new(number).map(Self)
-    }
-
-    /// The number to send to other nodes; never 0.
-    pub fn number(self) -> u64 {
-        self.0.get()
     }
 }
 

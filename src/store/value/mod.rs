@@ -392,11 +392,10 @@ impl Value {
     /// Starts tracking the changes of a collection that is not packed. This replaces the previous tracker with the
     /// same purpose. Returns `None` for other values.
     pub fn track_changes(&mut self, tracker: Tracker) -> Option<TrackerId> {
-        match (self, tracker) {
-            (Self::List(list), Tracker::Log) => Some(list.chunks_mut()?.track_edit()),
-            (Self::List(list), Tracker::Copy) => Some(list.chunks_mut()?.track_copy()),
-            (Self::Stream(stream), _) => Some(stream.track_changes(tracker)),
-            (other, _) => {
+        match self {
+            Self::List(list) => Some(list.chunks_mut()?.track_changes(tracker)),
+            Self::Stream(stream) => Some(stream.track_changes(tracker)),
+            other => {
                 let dirty = other.dirty_elements()?;
                 let id = TrackerId::unique();
                 dirty.start_tracking(tracker, id);
@@ -408,11 +407,7 @@ impl Value {
     /// Ends a tracker, and forgets the changes that were not sent.
     pub fn stop_tracking(&mut self, tracker: Tracker) {
         match self {
-            Self::List(list) => match (list.chunks_mut(), tracker) {
-                (Some(chunks), Tracker::Log) => chunks.stop_tracking_edit(),
-                (Some(chunks), Tracker::Copy) => chunks.stop_tracking_copy(),
-                (None, _) => {}
-            },
+            Self::List(list::List::Chunks(chunks)) => chunks.stop_tracking(tracker),
             Self::Stream(stream) => stream.stop_tracking(tracker),
             other => {
                 if let Some(dirty) = other.dirty_elements() {
@@ -424,11 +419,10 @@ impl Value {
 
     /// The current tracker with this purpose, if there is one.
     pub fn tracker(&mut self, tracker: Tracker) -> Option<TrackerId> {
-        match (self, tracker) {
-            (Self::List(list), Tracker::Log) => list.chunks_mut()?.edit_tracker(),
-            (Self::List(list), Tracker::Copy) => list.chunks_mut()?.copy_tracker(),
-            (Self::Stream(stream), _) => stream.tracker(tracker),
-            (other, _) => other.dirty_elements()?.tracker(tracker),
+        match self {
+            Self::List(list) => list.chunks_mut()?.tracker(tracker),
+            Self::Stream(stream) => stream.tracker(tracker),
+            other => other.dirty_elements()?.tracker(tracker),
         }
     }
 
@@ -436,10 +430,7 @@ impl Value {
     /// does not track the value, or no longer does.
     pub fn changed_len(&mut self, id: TrackerId) -> Option<usize> {
         match self {
-            Self::List(list) => {
-                let chunks = list.chunks_mut()?;
-                chunks.is_edited(id).map(usize::from).or_else(|| chunks.changed_chunks(id))
-            }
+            Self::List(list) => list.chunks_mut()?.changed_len(id),
             Self::Stream(stream) => stream.changed_len(id),
             other => other.dirty_elements()?.changed_len(id),
         }

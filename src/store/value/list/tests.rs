@@ -1,7 +1,8 @@
 //! Lists against deques of strings, at limits small enough that chunks split, merge and vanish.
 
 use super::{List, ListEnd, ListRef};
-use crate::value::list::quicklist::DeltaStep;
+use crate::value::dirty_elements::Tracker;
+use crate::value::list::quicklist::EditStep;
 use crate::value::listpack::{Element, PackBuf};
 use crate::value::{Collection, Thresholds};
 use larder_base::rng::Rng;
@@ -213,7 +214,7 @@ fn the_memory_overhead_is_small() {
     assert!(list.heap_bytes() < 100, "{} bytes for an empty list", list.heap_bytes());
 }
 
-/// A delta step with its own copy of the data.
+/// A step of an edit with its own copy of the data.
 enum OwnedStep {
     Skip(usize),
     Keep(usize),
@@ -221,11 +222,11 @@ enum OwnedStep {
 }
 
 impl OwnedStep {
-    fn of(step: DeltaStep<'_>) -> Self {
+    fn of(step: EditStep<'_>) -> Self {
         match step {
-            DeltaStep::Skip(count) => Self::Skip(count),
-            DeltaStep::Keep(count) => Self::Keep(count),
-            DeltaStep::Add(pack) => Self::Add(PackBuf::from_pack(pack)),
+            EditStep::Skip(count) => Self::Skip(count),
+            EditStep::Keep(count) => Self::Keep(count),
+            EditStep::Add(pack) => Self::Add(PackBuf::from_pack(pack)),
         }
     }
 
@@ -234,9 +235,25 @@ impl OwnedStep {
     }
 }
 
+fn apply_edit(copy: &mut List, old_len: usize, steps: Vec<OwnedStep>) {
+    copy.edit_chunks(|copy| {
+        assert!(copy.begin_edit(old_len + 1).is_none(), "an edit applies to a list of another length");
+        let mut applier = copy.begin_edit(old_len).expect("the copy has all earlier edits");
+        for step in steps {
+            match step {
+                OwnedStep::Skip(count) => assert!(applier.skip(count)),
+                OwnedStep::Keep(count) => assert!(applier.keep(count)),
+                OwnedStep::Add(pack) => applier.add(pack),
+            }
+        }
+        applier.finish();
+        copy.validate();
+    });
+}
+
 /// A migrated list stays equal to the source while writes continue.
 #[test]
-fn a_copy_is_updated_by_deltas() {
+fn a_copy_is_completed_by_bounded_edits() {
     let mut compared = 0;
     let mut behind = 0;
     for seed in 0..60 {
@@ -245,33 +262,24 @@ fn a_copy_is_updated_by_deltas() {
         let mut model = VecDeque::new();
         let mut list = List::new();
         let mut copy = List::new();
-        let mut tracker = None;
         for _ in 0..600 {
             for _ in 0..rng.below(4) {
                 step(&mut rng, &mut list, &mut model, &limits);
             }
             let Some(chunks) = list.chunks_mut() else { continue };
-            tracker = tracker.filter(|tracker| chunks.changed_chunks(*tracker).is_some());
-            let tracker = *tracker.get_or_insert_with(|| chunks.track_copy());
-            let mut steps = Vec::new();
-            let head = chunks.next_delta(rng.below(3_000) as usize, |step| {
-                steps.push(OwnedStep::of(step));
-            });
-            copy.edit_chunks(|copy| {
-                let mut applier =
-                    copy.begin_delta(head.expect("the list is tracked")).expect("this is the next delta");
-                for step in steps {
-                    match step {
-                        OwnedStep::Skip(count) => assert!(applier.skip(count)),
-                        OwnedStep::Keep(count) => assert!(applier.keep(count)),
-                        OwnedStep::Add(pack) => applier.add(pack),
-                    }
+            let id = match chunks.tracker(Tracker::Copy) {
+                Some(id) => id,
+                None => {
+                    let id = chunks.track_changes(Tracker::Copy);
+                    copy = List::from_packs(chunks.begin_copy().map(PackBuf::from_pack), &limits);
+                    id
                 }
-                let again = head.filter(|head| head.number > 0).and_then(|head| copy.begin_delta(head));
-                assert!(again.is_none(), "the same delta was applied twice");
-                copy.validate();
-            });
-            if chunks.changed_chunks(tracker) == Some(0) {
+            };
+            let mut steps = Vec::new();
+            let old_len =
+                chunks.take_edit(id, rng.below(3_000) as usize, |step| steps.push(OwnedStep::of(step)));
+            apply_edit(&mut copy, old_len.expect("the list is tracked"), steps);
+            if chunks.changed_len(id) == Some(0) {
                 compared += 1;
                 assert!(copy.as_ref().iter().map(Element::to_vec).eq(model.iter().cloned()), "seed {seed}");
             } else {
@@ -300,29 +308,19 @@ fn a_copy_is_updated_by_edits() {
             }
             let Some(chunks) = list.chunks_mut() else { continue };
             let mut steps = Vec::new();
-            let old_len =
-                tracker.and_then(|tracker| chunks.take_edit(tracker, |step| steps.push(OwnedStep::of(step))));
+            let old_len = tracker.and_then(|tracker| {
+                chunks.take_edit(tracker, usize::MAX, |step| steps.push(OwnedStep::of(step)))
+            });
             if let Some(old_len) = old_len {
                 edits += 1;
                 kept += steps.iter().filter(|step| step.is_kept()).count();
-                copy.edit_chunks(|copy| {
-                    let mut applier = copy.begin_edit(old_len).expect("the copy is up to date");
-                    for step in steps {
-                        match step {
-                            OwnedStep::Skip(count) => assert!(applier.skip(count)),
-                            OwnedStep::Keep(count) => assert!(applier.keep(count)),
-                            OwnedStep::Add(pack) => applier.add(pack),
-                        }
-                    }
-                    applier.finish();
-                    copy.validate();
-                });
+                apply_edit(&mut copy, old_len, steps);
             } else {
-                tracker = Some(chunks.track_edit());
+                tracker = Some(chunks.track_changes(Tracker::Log));
                 copy = List::new();
                 copy.push(ListEnd::Right, model.iter().map(Vec::as_slice), &thresholds(2));
             }
-            assert_eq!(tracker.and_then(|tracker| chunks.is_edited(tracker)), Some(false));
+            assert_eq!(tracker.and_then(|tracker| chunks.changed_len(tracker)), Some(0));
             assert!(copy.as_ref().iter().map(Element::to_vec).eq(model.iter().cloned()), "seed {seed}");
         }
     }

@@ -1,7 +1,7 @@
 //! Large collections in parts, for slot migration. Short parts keep the time under the shard's lock short.
 //!
-//! A part is the RDB body of a small collection of the same type. Lists and streams have formats of their own
-//! ([`list_delta`], [`stream_delta`]).
+//! A part is the RDB body of a small collection of the same type. Streams have a format of their own
+//! ([`stream_delta`]), and lists arrive mostly as edits between their parts ([`list_delta`]).
 //!
 //! If the collection does not change, its parts hold each element once. If it does, they hold the elements that
 //! stayed, and [`delta`](super::delta) sends the rest.
@@ -50,7 +50,8 @@ pub fn needs_parts(value: &Value) -> bool {
 /// Encodes the part that begins at `from`, or the first part for `None`, as type byte and body. Returns the start
 /// of the next part, or `None` after the last.
 ///
-/// Call it only if [`needs_parts`]. The last part of a set or hash may be empty, without any bytes.
+/// Call it only if [`needs_parts`]. The last part of a set or hash may be empty, without any bytes. So are all
+/// parts of a list after the first: the caller must send a [delta](super::delta) before each of them.
 pub fn encode_part(value: &mut Value, from: Option<PartStart>, out: &mut Vec<u8>) -> Option<PartStart> {
     if let Value::Stream(stream) = value {
         let from = if let Some(PartStart::Stream(from)) = from {
@@ -61,12 +62,16 @@ pub fn encode_part(value: &mut Value, from: Option<PartStart>, out: &mut Vec<u8>
         return stream_delta::encode(stream, from, BOUNDS, out).map(PartStart::Stream);
     }
     if let Value::List(list) = value {
-        let left = match from {
-            Some(PartStart::Chunks(left)) => left,
-            _ => LIST_PARTS_FACTOR * list.heap_bytes() / PART_BYTES,
+        let left = if let Some(PartStart::Chunks(left)) = from {
+            left
+        } else {
+            list_delta::encode_first_part(list, out);
+            LIST_PARTS_FACTOR * list.heap_bytes() / PART_BYTES
         };
-        let is_last = list_delta::encode(list, PART_BYTES, out);
-        return left.checked_sub(1).filter(|_| !is_last).map(PartStart::Chunks);
+        if left == 0 || !list_delta::is_copy_behind(list) {
+            return None;
+        }
+        return Some(PartStart::Chunks(left - 1));
     }
     if let ValueRef::SortedSet(set) = value.as_ref() {
         return encode_members(set, from, out);
@@ -200,8 +205,7 @@ pub(super) fn apply_delta(
     clock_offset_ms: i64,
 ) -> Result<bool, MalformedValue> {
     match (copy, bytes.first()) {
-        (Value::List(list), Some(&kind::LIST_DELTA)) => list_delta::apply(list, bytes),
-        (Value::List(list), Some(&kind::LIST_EDIT)) => list_delta::apply_edit(list, bytes),
+        (Value::List(list), Some(&(kind::LIST_EDIT | kind::LIST_DELTA))) => list_delta::apply(list, bytes),
         (Value::Stream(stream), Some(&kind::STREAM_PART)) => {
             stream_delta::apply(stream, bytes, clock_offset_ms).map(|()| true)
         }
@@ -237,11 +241,11 @@ pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::{append_part, encode_part, needs_parts};
+    use super::{PART_BYTES, append_part, apply_delta, encode_part, needs_parts};
     use crate::value::dirty_elements::Tracker;
     use crate::value::hash::{FieldExpiryUpdate, Hash};
     use crate::value::list::{List, ListEnd};
-    use crate::value::rdb::{Dialect, decode, encode};
+    use crate::value::rdb::{Dialect, decode, encode, encode_delta};
     use crate::value::set::Set;
     use crate::value::zset::{AddOptions, SortedSet};
     use crate::value::{Thresholds, Typed, Value};
@@ -316,11 +320,17 @@ mod tests {
     fn parts_are_small_and_complete() {
         for (name, mut value) in large() {
             assert!(needs_parts(&value), "{name}");
-            assert!(value.track_changes(Tracker::Copy).is_some(), "{name}");
+            let tracker = value.track_changes(Tracker::Copy).expect(name);
             let mut at = None;
             let mut parts = 0;
             let mut whole = None;
             loop {
+                if let Some(whole @ Value::List(_)) = &mut whole {
+                    let mut edit = Vec::new();
+                    encode_delta(&mut value, tracker, &mut edit);
+                    assert!(edit.len() < 2 * PART_BYTES, "{} bytes", edit.len());
+                    assert_eq!(apply_delta(whole, &edit, 0), Ok(true));
+                }
                 let mut bytes = Vec::new();
                 let next = encode_part(&mut value, at.take(), &mut bytes);
                 assert!(bytes.len() < 400_000, "{name}: {} bytes", bytes.len());

@@ -66,11 +66,7 @@ fn unpacked_thresholds() -> Thresholds {
 /// replication log are never split. Encodes nothing for strings.
 pub fn encode_delta(value: &mut Value, tracker: TrackerId, out: &mut Vec<u8>) {
     match value {
-        Value::List(list) => {
-            if !list_delta::encode_edit(list, tracker, out) {
-                list_delta::encode(list, PART_BYTES, out);
-            }
-        }
+        Value::List(list) => list_delta::encode_edit(list, tracker, out),
         Value::Stream(stream) => stream_delta::encode_delta(stream, tracker, BOUNDS, out),
         Value::Set(_) => encode_elements(value, tracker, Set::new().into_value(), out),
         Value::Hash(_) => encode_elements(value, tracker, Hash::new().into_value(), out),
@@ -106,8 +102,9 @@ fn encode_elements(value: &mut Value, tracker: TrackerId, mut present: Value, ou
 /// does not exist.
 fn copy_element(from: &Value, name: &[u8], to: &mut Value, thresholds: &Thresholds) -> Option<usize> {
     match (from.as_ref(), to) {
-        (ValueRef::Set(from), Value::Set(to)) => {
-            from.contains(name).then(|| to.add(name, thresholds)).map(|_| 0)
+        (ValueRef::Set(from), Value::Set(to)) if from.contains(name) => {
+            to.add(name, thresholds);
+            Some(0)
         }
         (ValueRef::SortedSet(from), Value::SortedSet(to)) => {
             to.add(name, from.score(name)?, AddOptions::default(), thresholds);

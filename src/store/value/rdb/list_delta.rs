@@ -1,144 +1,169 @@
-//! Encoding of quicklist deltas (`list/quicklist/delta.rs`) and edits (`list/quicklist/edit.rs`). A migration
-//! sends a large list as deltas only, from its first part on. The replication log contains edits.
+//! Encoding of the parts and the edits of a large list (`list/quicklist/edit.rs`).
 //!
 //! ```text
-//! delta    LIST_DELTA · tracker (8 bytes) · number of earlier deltas · steps that count chunks
 //! edit     LIST_EDIT · number of elements before the edit · steps that count elements
+//! delta    LIST_DELTA · tracker (8 bytes) · number of earlier deltas · steps that count chunks
 //! steps
 //!   0 skip   number
 //!   1 keep   number
 //!   2 add    listpack
 //! ```
+//!
+//! The first part of a list has its first chunk, and edits bring the others. The further parts are empty, and only say
+//! when the target stores the list. Nodes of format level 1 read all this. They send deltas as parts, which this
+//! release reads but never writes.
 
-use super::kind;
+use super::chunked::PART_BYTES;
 use super::read::{MalformedValue, RdbReader, pack};
 use super::write::{put_length, put_string};
-use crate::value::dirty_elements::TrackerId;
+use super::{container, kind};
+use crate::value::dirty_elements::{Tracker, TrackerId};
 use crate::value::list::List;
-use crate::value::list::quicklist::{DeltaHeader, DeltaStep};
+use crate::value::list::quicklist::{EditApplier, EditStep};
 use crate::value::listpack::PackBuf;
 
 const SKIP: u8 = 0;
 const KEEP: u8 = 1;
 const ADD: u8 = 2;
 
-fn put_step(step: DeltaStep<'_>, out: &mut Vec<u8>) {
+fn put_step(step: EditStep<'_>, out: &mut Vec<u8>) {
     match step {
-        DeltaStep::Skip(count) => {
+        EditStep::Skip(count) => {
             out.push(SKIP);
             put_length(out, count as u64);
         }
-        DeltaStep::Keep(count) => {
+        EditStep::Keep(count) => {
             out.push(KEEP);
             put_length(out, count as u64);
         }
-        DeltaStep::Add(pack) => {
+        EditStep::Add(pack) => {
             out.push(ADD);
             put_string(out, pack.bytes());
         }
     }
 }
 
-/// A step with its own copy of the data.
-enum ReceivedStep {
-    Skip(usize),
-    Keep(usize),
-    Add(PackBuf),
+/// Encodes the first part of a list that [`Tracker::Copy`] tracks.
+pub(super) fn encode_first_part(list: &mut List, out: &mut Vec<u8>) {
+    let Some(first) = list.chunks_mut().and_then(|chunks| chunks.begin_copy()) else { return };
+    out.push(kind::LIST_QUICKLIST_2);
+    put_length(out, 1);
+    put_length(out, container::PACKED);
+    put_string(out, first.bytes());
 }
 
-/// Passes all steps to `apply`. Returns false as soon as that does.
-fn read_steps(
-    reader: &mut RdbReader<'_>,
-    mut apply: impl FnMut(ReceivedStep) -> bool,
-) -> Result<bool, MalformedValue> {
-    while !reader.is_empty() {
-        let step = match reader.byte()? {
-            SKIP => ReceivedStep::Skip(reader.length()?),
-            KEEP => ReceivedStep::Keep(reader.length()?),
-            ADD => {
-                let bytes = reader.string()?;
-                if pack(&bytes)?.is_empty() {
-                    return Err(MalformedValue);
-                }
-                ReceivedStep::Add(PackBuf::from_vec(bytes.into_owned()))
-            }
-            _ => return Err(MalformedValue),
-        };
-        if !apply(step) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+/// Whether the copy of [`Tracker::Copy`] needs further edits.
+pub(super) fn is_copy_behind(list: &mut List) -> bool {
+    let changed = list.chunks_mut().and_then(|chunks| chunks.changed_len(chunks.tracker(Tracker::Copy)?));
+    changed.is_some_and(|changed| changed > 0)
 }
 
-/// Encodes the next delta, with about `bytes` of new chunks. Returns whether the copy is complete then. Encodes
-/// nothing, and returns true, if the list is not tracked.
-pub(super) fn encode(list: &mut List, bytes: usize, out: &mut Vec<u8>) -> bool {
-    let Some(chunks) = list.chunks_mut() else { return true };
+/// Encodes the next edit for a tracker, unless that does not track the list.
+pub(super) fn encode_edit(list: &mut List, id: TrackerId, out: &mut Vec<u8>) {
+    let Some(chunks) = list.chunks_mut() else { return };
+    // Clients read the copy of a replica, so an edit of the log must leave out no chunk.
+    let bytes = if chunks.tracker(Tracker::Log) == Some(id) { usize::MAX } else { PART_BYTES };
     let mut steps = Vec::new();
-    let Some(header) = chunks.next_delta(bytes, |step| put_step(step, &mut steps)) else { return true };
-    out.push(kind::LIST_DELTA);
-    out.extend_from_slice(&header.tracker.number().to_le_bytes());
-    put_length(out, header.number);
-    out.extend_from_slice(&steps);
-    chunks.changed_chunks(header.tracker) == Some(0)
-}
-
-/// Applies a delta. Returns false if it does not match this copy, which may then be incomplete.
-///
-/// # Errors
-/// [`MalformedValue`] if the delta is invalid.
-pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValue> {
-    let mut reader = RdbReader::new(bytes);
-    reader.byte()?;
-    let header = DeltaHeader {
-        tracker: TrackerId::from_number(reader.ms()?).ok_or(MalformedValue)?,
-        number: reader.number()?,
-    };
-    list.edit_chunks(|chunks| {
-        let Some(mut applier) = chunks.begin_delta(header) else { return Ok(false) };
-        read_steps(&mut reader, |step| match step {
-            ReceivedStep::Skip(count) => applier.skip(count),
-            ReceivedStep::Keep(count) => applier.keep(count),
-            ReceivedStep::Add(pack) => {
-                applier.add(pack);
-                true
-            }
-        })
-    })
-}
-
-/// Encodes all changes since this tracker of the replication log started, or since the last call. Returns false,
-/// and encodes nothing, if the tracker is another.
-pub(super) fn encode_edit(list: &mut List, tracker: TrackerId, out: &mut Vec<u8>) -> bool {
-    let Some(chunks) = list.chunks_mut() else { return false };
-    let mut steps = Vec::new();
-    let Some(old_len) = chunks.take_edit(tracker, |step| put_step(step, &mut steps)) else { return false };
+    let Some(old_len) = chunks.take_edit(id, bytes, |step| put_step(step, &mut steps)) else { return };
     out.push(kind::LIST_EDIT);
     put_length(out, old_len as u64);
     out.extend_from_slice(&steps);
-    true
 }
 
-/// Applies an edit. Returns false if it does not match this copy, which may then be incomplete.
+/// Applies an edit or a delta. Returns false if it does not match this copy, which may then be incomplete.
 ///
 /// # Errors
-/// [`MalformedValue`] if the edit is invalid.
-pub(super) fn apply_edit(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValue> {
+/// [`MalformedValue`] if the bytes are invalid.
+pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValue> {
     let mut reader = RdbReader::new(bytes);
-    reader.byte()?;
-    let old_len = reader.length()?;
+    let counts_chunks = reader.byte()? == kind::LIST_DELTA;
+    let old_len = if counts_chunks {
+        reader.take(size_of::<u64>())?;
+        // The first delta of a tracker replaces the whole list.
+        if reader.number()? == 0 {
+            *list = List::new();
+        }
+        list.as_ref().len()
+    } else {
+        reader.length()?
+    };
     list.edit_chunks(|chunks| {
         let Some(mut applier) = chunks.begin_edit(old_len) else { return Ok(false) };
-        let is_applied = read_steps(&mut reader, |step| match step {
-            ReceivedStep::Skip(count) => applier.skip(count),
-            ReceivedStep::Keep(count) => applier.keep(count),
-            ReceivedStep::Add(pack) => {
-                applier.add(pack);
-                true
+        while !reader.is_empty() {
+            if !apply_step(&mut applier, &mut reader, counts_chunks)? {
+                return Ok(false);
             }
-        })?;
+        }
         applier.finish();
-        Ok(is_applied)
+        Ok(true)
     })
+}
+
+/// Applies the next step. Returns false if the copy is too short for it.
+fn apply_step(
+    applier: &mut EditApplier<'_>,
+    reader: &mut RdbReader<'_>,
+    counts_chunks: bool,
+) -> Result<bool, MalformedValue> {
+    match reader.byte()? {
+        step @ (SKIP | KEEP) => {
+            let count = reader.length()?;
+            // Each step of a delta adds or drops whole chunks, so the copy has the same chunks as its source.
+            let elements = if counts_chunks { applier.elements_of_chunks(count) } else { Some(count) };
+            let Some(elements) = elements else { return Ok(false) };
+            Ok(if step == SKIP { applier.skip(elements) } else { applier.keep(elements) })
+        }
+        ADD => {
+            let bytes = reader.string()?;
+            if pack(&bytes)?.is_empty() {
+                return Err(MalformedValue);
+            }
+            applier.add(PackBuf::from_vec(bytes.into_owned()));
+            Ok(true)
+        }
+        _ => Err(MalformedValue),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{EditStep, apply, kind, put_length, put_step};
+    use crate::value::list::List;
+    use crate::value::listpack::PackBuf;
+
+    /// A delta as a node of format level 1 writes it.
+    fn delta(number: u64, steps: &[EditStep<'_>]) -> Vec<u8> {
+        let mut bytes = vec![kind::LIST_DELTA];
+        bytes.extend_from_slice(&7_u64.to_le_bytes());
+        put_length(&mut bytes, number);
+        for &step in steps {
+            put_step(step, &mut bytes);
+        }
+        bytes
+    }
+
+    #[test]
+    fn deltas_of_format_level_1_count_chunks() {
+        use EditStep::{Add, Keep, Skip};
+        let packs = ["ab", "cde", "f", "gh"].map(|letters| {
+            let mut pack = PackBuf::new();
+            for letter in letters.bytes() {
+                pack.push_back(&[letter]);
+            }
+            pack
+        });
+        let [ab, cde, f, gh] = packs.each_ref().map(|pack| Add(pack.as_pack()));
+        let mut copy = List::new();
+        for (number, steps, expected) in [
+            (0, &[ab, cde, f][..], "abcdef"),
+            (1, &[gh, Skip(1), Keep(2), ab], "ghcdefab"),
+            (2, &[Keep(1), Skip(1), Keep(1)], "ghf"),
+            (0, &[cde], "cde"),
+        ] {
+            assert_eq!(apply(&mut copy, &delta(number, steps)), Ok(true));
+            let letters: Vec<u8> = copy.as_ref().iter().flat_map(|element| element.to_vec()).collect();
+            assert_eq!(letters, expected.as_bytes());
+        }
+        assert_eq!(apply(&mut copy, &delta(1, &[Keep(2)])), Ok(false));
+    }
 }

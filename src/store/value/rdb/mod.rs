@@ -90,7 +90,7 @@ pub mod kind {
     /// Part of a stream, not a complete value; sent between nodes only. Larder's own types lie above the types
     /// and below the opcodes of Redis.
     pub const STREAM_PART: u8 = 200;
-    /// Part of a list, sent between nodes only.
+    /// Part of a list, which only nodes of format level 1 send.
     pub const LIST_DELTA: u8 = 201;
     /// Changes of a list, sent between nodes only.
     pub const LIST_EDIT: u8 = 202;

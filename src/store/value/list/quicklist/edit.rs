@@ -1,50 +1,120 @@
-//! Changes of a quicklist since the last block of the replication log.
+//! Changes of a quicklist, for another node that has a copy of it.
 //!
 //! Some ranges of chunks count as unchanged, and the chunks between them are sent. An edit refers to numbers of
 //! elements only. So it applies to any list with the same elements, however they are distributed over chunks.
+//!
+//! An edit may carry only some of the new chunks. The copy then lacks the others until a later edit brings them. A
+//! migration sends a large list in this way.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::{DeltaStep, ListChunk, QuickList};
-use crate::value::dirty_elements::TrackerId;
-use crate::value::listpack::PackBuf;
+use super::{ListChunk, QuickList};
+use crate::value::dirty_elements::{Tracker, TrackerId};
+use crate::value::listpack::{Pack, PackBuf};
 
 /// Most ranges of unchanged chunks. Beyond it, the shortest one is sent again.
-const RANGES_MAX: usize = 8;
+const RANGES_MAX: usize = 1024;
 
-/// Chunks that have not changed since a tracker started.
+/// One instruction of an edit. Its numbers count elements.
+#[derive(Clone, Copy, Debug)]
+pub enum EditStep<'a> {
+    /// Drop this much of the copy.
+    Skip(usize),
+    /// Keep this much of the copy.
+    Keep(usize),
+    Add(Pack<'a>),
+}
+
+/// The trackers of a list; usually none, so that a change costs one branch. Cloning a list resets them.
+#[derive(Debug, Default)]
+pub(super) struct ListTrackers(Option<Box<[Option<CopyState>; Tracker::ALL.len()]>>);
+
+impl Clone for ListTrackers {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl ListTrackers {
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut CopyState> {
+        self.0.iter_mut().flat_map(|states| states.iter_mut().flatten())
+    }
+}
+
+/// Chunks that a copy has, and that have not changed since it got them.
 #[derive(Clone, Debug)]
 struct KeptRange {
     /// Present numbers of the chunks.
     chunks: Range<usize>,
-    /// Number of their first element when the tracker started.
+    /// Number of their first element in the copy.
     first: usize,
     elements: usize,
 }
 
-/// The changes since a tracker started.
+/// The state of a copy after the last edit.
 #[derive(Debug)]
-pub(super) struct ListEdit {
-    tracker: TrackerId,
-    /// Length of the list when the tracker started.
-    old_len: usize,
-    /// In order.
+struct CopyState {
+    id: TrackerId,
+    /// Number of elements in the copy.
+    len: usize,
+    /// In order, and none is empty.
     kept: Vec<KeptRange>,
 }
 
-impl ListEdit {
+impl CopyState {
+    fn empty(id: TrackerId) -> Self {
+        Self { id, len: 0, kept: Vec::new() }
+    }
+
+    /// Notes that the copy continues with these chunks.
+    fn append(&mut self, chunks: Range<usize>, elements: usize) {
+        match self.kept.last_mut() {
+            _ if elements == 0 => {}
+            Some(last) if last.chunks.end == chunks.start => {
+                last.chunks.end = chunks.end;
+                last.elements += elements;
+            }
+            _ => self.kept.push(KeptRange { chunks, first: self.len, elements }),
+        }
+        self.len += elements;
+    }
+
+    /// Adds chunks to the copy until `left_bytes` are used up.
+    fn add(
+        &mut self,
+        chunks: &VecDeque<ListChunk>,
+        numbers: Range<usize>,
+        left_bytes: &mut usize,
+        visit: &mut impl FnMut(EditStep<'_>),
+    ) {
+        for number in numbers {
+            if *left_bytes == 0 {
+                return;
+            }
+            let chunk = &chunks[number];
+            *left_bytes = left_bytes.saturating_sub(chunk.pack.bytes_len());
+            visit(EditStep::Add(chunk.pack.as_pack()));
+            self.append(number..number + 1, chunk.count());
+        }
+    }
+
+    /// Position in `kept` of the range that has a chunk.
+    fn range_of(&self, number: usize) -> Option<usize> {
+        let at = self.kept.partition_point(|kept| kept.chunks.end <= number);
+        self.kept.get(at)?.chunks.contains(&number).then_some(at)
+    }
+
     /// Excludes a chunk that is about to change.
-    pub(super) fn exclude(&mut self, chunks: &VecDeque<ListChunk>, number: usize) {
-        if let Some(at) = self.kept.iter().position(|kept| kept.chunks.contains(&number)) {
+    fn exclude(&mut self, chunks: &VecDeque<ListChunk>, number: usize) {
+        if let Some(at) = self.range_of(number) {
             self.split(chunks, at, number..number + 1);
         }
     }
 
     /// Adapts the ranges before a chunk is inserted.
-    pub(super) fn insert(&mut self, chunks: &VecDeque<ListChunk>, number: usize) {
-        let is_inside = |kept: &KeptRange| kept.chunks.start < number && number < kept.chunks.end;
-        if let Some(at) = self.kept.iter().position(is_inside) {
+    fn insert(&mut self, chunks: &VecDeque<ListChunk>, number: usize) {
+        if let Some(at) = self.range_of(number) {
             self.split(chunks, at, number..number);
         }
         for kept in self.kept.iter_mut().filter(|kept| kept.chunks.start >= number) {
@@ -53,7 +123,7 @@ impl ListEdit {
     }
 
     /// Adapts the ranges before an excluded chunk is removed.
-    pub(super) fn remove(&mut self, number: usize) {
+    fn remove(&mut self, number: usize) {
         for kept in self.kept.iter_mut().filter(|kept| kept.chunks.start > number) {
             kept.chunks = kept.chunks.start - 1..kept.chunks.end - 1;
         }
@@ -76,79 +146,116 @@ impl ListEdit {
             KeptRange { chunks: cut.end..end, first: first + before + removed, elements: behind },
         ];
         self.kept.splice(at..=at, parts.into_iter().filter(|part| part.elements > 0));
-        if self.kept.len() > RANGES_MAX {
-            let shortest = (0..self.kept.len()).min_by_key(|&at| self.kept[at].elements);
-            if let Some(at) = shortest {
-                self.kept.remove(at);
-            }
+        while self.kept.len() > RANGES_MAX
+            && let Some(shortest) = (0..self.kept.len()).min_by_key(|&at| self.kept[at].elements)
+        {
+            self.kept.remove(shortest);
         }
     }
 }
 
 impl QuickList {
-    /// Starts tracking for the replication log.
-    pub fn track_edit(&mut self) -> TrackerId {
-        let tracker = TrackerId::unique();
-        self.start_edit(tracker);
-        tracker
-    }
-
-    fn start_edit(&mut self, tracker: TrackerId) {
-        let all = KeptRange { chunks: 0..self.chunks.len(), first: 0, elements: self.len };
-        let edit = ListEdit { tracker, old_len: self.len, kept: vec![all] };
-        self.trackers.0.get_or_insert_default().edit = Some(edit);
-    }
-
-    /// Stops tracking for the replication log.
-    pub fn stop_tracking_edit(&mut self) {
-        if let Some(states) = &mut self.trackers.0 {
-            states.edit = None;
-            self.release_idle_trackers();
+    /// Records that a chunk is about to change.
+    #[inline]
+    pub(super) fn mark_changed(&mut self, number: usize) {
+        if self.trackers.0.is_some() {
+            self.exclude_chunk(number);
         }
     }
 
-    /// The tracker of the replication log, if there is one.
-    pub fn edit_tracker(&self) -> Option<TrackerId> {
-        self.trackers.0.as_ref()?.edit.as_ref().map(|edit| edit.tracker)
+    #[cold]
+    fn exclude_chunk(&mut self, number: usize) {
+        for copy in self.trackers.iter_mut() {
+            copy.exclude(&self.chunks, number);
+        }
     }
 
-    /// Whether the list has changed since this tracker started. `None` if it does not track the list.
-    pub fn is_edited(&self, tracker: TrackerId) -> Option<bool> {
-        let edit = self.trackers.0.as_ref()?.edit.as_ref().filter(|edit| edit.tracker == tracker)?;
-        let is_whole =
-            |kept: &KeptRange| kept.elements == edit.old_len && kept.chunks == (0..self.chunks.len());
-        Some(!edit.kept.first().is_some_and(is_whole))
+    /// Records that a chunk is about to be removed.
+    pub(super) fn mark_removed(&mut self, number: usize) {
+        for copy in self.trackers.iter_mut() {
+            copy.exclude(&self.chunks, number);
+            copy.remove(number);
+        }
     }
 
-    /// Passes the changes since this tracker started to `visit`, in numbers of elements, and starts it again.
-    /// Elements behind the last step are dropped. Returns the length of the list before these changes, or `None`
-    /// if the tracker does not track the list.
-    pub fn take_edit(&mut self, tracker: TrackerId, mut visit: impl FnMut(DeltaStep<'_>)) -> Option<usize> {
-        let edit = self.trackers.0.as_mut()?.edit.take_if(|edit| edit.tracker == tracker)?;
+    /// Records that a chunk is about to be inserted.
+    pub(super) fn mark_inserted(&mut self, number: usize) {
+        for copy in self.trackers.iter_mut() {
+            copy.insert(&self.chunks, number);
+        }
+    }
+
+    /// Starts tracking for a copy that has the whole list. This replaces the previous tracker with the same purpose.
+    pub fn track_changes(&mut self, tracker: Tracker) -> TrackerId {
+        let id = TrackerId::unique();
+        let mut copy = CopyState::empty(id);
+        copy.append(0..self.chunks.len(), self.len);
+        self.trackers.0.get_or_insert_default()[tracker as usize] = Some(copy);
+        id
+    }
+
+    /// Ends a tracker, and forgets the changes that were not sent.
+    pub fn stop_tracking(&mut self, tracker: Tracker) {
+        let Some(states) = &mut self.trackers.0 else { return };
+        states[tracker as usize] = None;
+        if states.iter().all(Option::is_none) {
+            self.trackers.0 = None;
+        }
+    }
+
+    /// The current tracker with this purpose, if there is one.
+    pub fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
+        Some(self.trackers.0.as_ref()?[tracker as usize].as_ref()?.id)
+    }
+
+    /// Notes that the copy of [`Tracker::Copy`] has only the first chunk, and returns that chunk. `None` if there is no
+    /// such tracker.
+    pub fn begin_copy(&mut self) -> Option<Pack<'_>> {
+        let copy = self.trackers.0.as_mut()?[Tracker::Copy as usize].as_mut()?;
+        let first = self.chunks.front()?;
+        *copy = CopyState::empty(copy.id);
+        copy.append(0..1, first.count());
+        Some(first.pack.as_pack())
+    }
+
+    /// Number of chunks that a copy lacks, plus one if it has elements to drop. `None` if the tracker does not track
+    /// this list.
+    pub fn changed_len(&self, id: TrackerId) -> Option<usize> {
+        let copy = self.trackers.0.as_ref()?.iter().flatten().find(|copy| copy.id == id)?;
+        let kept_chunks: usize = copy.kept.iter().map(|kept| kept.chunks.len()).sum();
+        let kept_elements: usize = copy.kept.iter().map(|kept| kept.elements).sum();
+        Some(self.chunks.len() - kept_chunks + usize::from(kept_elements < copy.len))
+    }
+
+    /// Passes the steps of the next edit to `visit`, with about `bytes` of new chunks at most. Elements behind the last
+    /// step are dropped. Returns the length of the copy before this edit, or `None` if the tracker does not track this
+    /// list.
+    pub fn take_edit(
+        &mut self,
+        id: TrackerId,
+        mut bytes: usize,
+        mut visit: impl FnMut(EditStep<'_>),
+    ) -> Option<usize> {
+        let copy = self.trackers.iter_mut().find(|copy| copy.id == id)?;
+        let old = std::mem::replace(copy, CopyState::empty(id));
         let mut next_chunk = 0;
         let mut next_element = 0;
-        for KeptRange { chunks, first, elements } in edit.kept {
-            self.visit_chunks(next_chunk..chunks.start, &mut visit);
+        for KeptRange { chunks, first, elements } in old.kept {
+            copy.add(&self.chunks, next_chunk..chunks.start, &mut bytes, &mut visit);
             if first > next_element {
-                visit(DeltaStep::Skip(first - next_element));
+                visit(EditStep::Skip(first - next_element));
             }
-            visit(DeltaStep::Keep(elements));
+            visit(EditStep::Keep(elements));
             next_chunk = chunks.end;
             next_element = first + elements;
+            copy.append(chunks, elements);
         }
-        self.visit_chunks(next_chunk..self.chunks.len(), &mut visit);
-        self.start_edit(tracker);
-        Some(edit.old_len)
-    }
-
-    fn visit_chunks(&self, chunks: Range<usize>, visit: &mut impl FnMut(DeltaStep<'_>)) {
-        for chunk in self.chunks.range(chunks) {
-            visit(DeltaStep::Add(chunk.pack.as_pack()));
-        }
+        copy.add(&self.chunks, next_chunk..self.chunks.len(), &mut bytes, &mut visit);
+        Some(old.len)
     }
 
     /// Starts applying an edit. Returns `None`, and changes nothing, if the list has another length than the
-    /// source had before the edit.
+    /// source expects.
     pub fn begin_edit(&mut self, old_len: usize) -> Option<EditApplier<'_>> {
         (self.len == old_len).then_some(EditApplier { list: self, position: 0 })
     }
@@ -194,7 +301,16 @@ impl EditApplier<'_> {
         fits
     }
 
-    /// Inserts the elements of a listpack.
+    /// Number of elements in the next `count` chunks; `None` if there are fewer chunks.
+    pub fn elements_of_chunks(&mut self, count: usize) -> Option<usize> {
+        let first = self.list.boundary(self.position);
+        if count > self.list.chunks.len() - first {
+            return None;
+        }
+        Some(self.list.chunks.range(first..first + count).map(ListChunk::count).sum())
+    }
+
+    /// Inserts the elements of a listpack, as one chunk.
     pub fn add(&mut self, pack: PackBuf) {
         let number = self.list.boundary(self.position);
         let before = self.list.len;

@@ -6,15 +6,14 @@
 //! Invariants: no chunk is empty; `len` and `pack_bytes` are sums over all chunks; `count` is the number of
 //! elements in its pack.
 
-mod delta;
 mod edit;
 
-pub use crate::value::list::quicklist::delta::{DeltaHeader, DeltaStep};
+pub use crate::value::list::quicklist::edit::{EditApplier, EditStep};
 
 use super::{ChunkLimit, ListEnd, remove_from, take_end};
 use crate::cpu;
 use crate::memory::size_class::size_class;
-use crate::value::list::quicklist::delta::ListTrackers;
+use crate::value::list::quicklist::edit::ListTrackers;
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
 use std::collections::VecDeque;
 
@@ -25,20 +24,18 @@ const ELEMENT_OVERHEAD_BYTES: usize = 8;
 struct ListChunk {
     pack: PackBuf,
     count: u32,
-    /// Position in the tracked copy, from 1; 0 if the chunk has changed. See [`delta`].
-    copy_position: u32,
 }
 
 impl ListChunk {
     fn of(pack: PackBuf) -> Self {
         let count = pack.as_pack().len() as u32;
-        Self { pack, count, copy_position: 0 }
+        Self { pack, count }
     }
 
     fn single(text: &[u8]) -> Self {
         let mut pack = PackBuf::new();
         pack.push_back(text);
-        Self { pack, count: 1, copy_position: 0 }
+        Self { pack, count: 1 }
     }
 
     fn count(&self) -> usize {
@@ -139,10 +136,11 @@ impl QuickList {
     pub(super) fn take(&mut self, end: ListEnd, emit: impl FnOnce(Element<'_>)) -> bool {
         let outer = self.end_chunk(end);
         let left = self.edit_chunk(outer, |chunk| {
-            take_end(&mut chunk.pack, end, emit).then(|| {
-                chunk.count -= 1;
-                chunk.count
-            })
+            if !take_end(&mut chunk.pack, end, emit) {
+                return None;
+            }
+            chunk.count -= 1;
+            Some(chunk.count)
         });
         let Some(Some(left)) = left else { return false };
         self.len -= 1;
