@@ -118,7 +118,9 @@ pub fn discard(hub: &Hub, session: &mut Session) {
 
 fn unwatch_all(hub: &Hub, session: &mut Session) {
     for watched in session.watched.drain(..) {
-        hub.keyspace.with_key(watched.db, &watched.key, |db, key| db.unwatch(key.bytes, &session.watch_flag));
+        hub.keyspace.with_key(watched.db, &watched.key, |db, key| {
+            db.observers_mut().unwatch(key.bytes, &session.watch_flag)
+        });
     }
     if let Some(gateway) = session.gateway_mut() {
         gateway.remote_watched_slot = None;
@@ -304,7 +306,7 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let key = cx.data.key(bytes);
         // Removes an expired key first, so that its removal does not count as a change.
         let existed = cx.data.find(&key).is_some();
-        if cx.data.db(&key).watch(bytes, Arc::clone(&cx.session.watch_flag)) {
+        if cx.data.db(&key).observers_mut().watch(bytes, Arc::clone(&cx.session.watch_flag)) {
             cx.session.watched.push(WatchedKey { db: number, key: bytes.into(), existed });
             cx.session.client.watched_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         }

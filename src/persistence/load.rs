@@ -27,7 +27,7 @@ use larder_rdb::section::{self, Section, SectionReader, Trailer};
 use larder_rdb::skipped::SkippedKeys;
 use larder_resp::args::OwnedArgs;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
-use larder_store::put::NewValue;
+use larder_store::db::put::NewValue;
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, RdbReader, kind};
 

@@ -31,7 +31,9 @@ pub(super) fn prefetch(bytes: &[u8]) {
 #[inline(always)]
 pub(super) fn prefetch_all(bytes: &[u8]) {
     prefetch(bytes);
-    bytes.last().inspect(|last| prefetch_start(*last));
+    if let Some(last) = bytes.last() {
+        prefetch_start(last);
+    }
 }
 
 /// Prefetches the first cache line of a value.

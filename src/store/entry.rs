@@ -518,7 +518,7 @@ mod tests {
         for (db, origin_ms) in &written {
             let found = db.peek(&key).expect("it was stored");
             assert_eq!(db.expires_at_ms(found), Some(origin_ms + 5));
-            assert_eq!(db.arena.cell(found.handle)[0] & EXPIRY_MASK, EXPIRY_NEAR);
+            assert_eq!(db.table.arena.cell(found.handle)[0] & EXPIRY_MASK, EXPIRY_NEAR);
         }
     }
 }

@@ -50,7 +50,8 @@ impl ShardMap {
     /// The map of a database. On a single server, all databases have the same one.
     #[must_use]
     pub fn of_database(&self, db: usize) -> Self {
-        Self { database_slot: Slot::of_database(db).filter(|_| self.has_database_shards), ..self.clone() }
+        let database_slot = if self.has_database_shards { Slot::of_database(db) } else { None };
+        Self { database_slot, ..self.clone() }
     }
 
     /// The map of the keys in a slot.
@@ -173,7 +174,11 @@ impl ShardMap {
     /// [`ShardMap::shard_of`]. `None` behind the shard's last slot.
     pub fn slot_at(&self, shard: usize, slot: LocalSlot) -> Option<Slot> {
         if shard >= self.hash_shards() {
-            return Slot::of_database(self.database_of_shard(shard)).filter(|_| slot == LocalSlot::FIRST);
+            return if slot == LocalSlot::FIRST {
+                Slot::of_database(self.database_of_shard(shard))
+            } else {
+                None
+            };
         }
         let number = slot.index().checked_shl(self.shard_bits)? | shard;
         Slot::new(u16::try_from(number).ok()?).filter(|slot| slot.is_hash_slot())

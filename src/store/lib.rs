@@ -3,23 +3,32 @@
 //! The store knows neither RESP, configuration nor sockets, and reads no clock: callers pass `now_ms`. Removed
 //! values are dropped after the shard's lock is released.
 //!
+//! A `Keyspace` has `Shard`s, and a shard has a `Db` for each database. `Db` reads and writes single keys, and its parts
+//! do not know it. Work over many keys has a type of its own, which borrows a database or some of its parts:
+//!
+//! ```text
+//! Evictor       eviction/victims.rs    ActiveExpiry  expiry/active.rs          Defragmenter  memory/defrag.rs
+//! KeyScanner    index/scan.rs          KeySampler    index/scan.rs             PurgeStep     index/purge.rs
+//! LogWriter     transfer/changes.rs    EntryEncoder  transfer/encode.rs        CopyRepair    transfer/digest.rs
+//! SlotRole      transfer/slots.rs      FillRegistry  observe/fill_registry.rs
+//! ```
+//!
+//! The files and folders are:
+//!
 //! ```text
 //! shard        one shard: the same hash slots of every logical database
 //! shard_set    sets of shards
-//! db           one database in one shard: keeps index, queues, expirations and memory usage consistent
+//! table        the entries of one database in one shard, by their handles
 //! key          a key with its slot, shard and hash
 //! local_slot   the number of a slot within its shard
 //! entry        binary format of an entry
-//! put          writes of whole entries
-//! collections  typed reading and editing of values
-//! string_edit  edits of strings
-//! rename       RENAME, COPY and MOVE
 //! maintenance  a worker's background cycle
 //! recovery     clears a shard after a panic
 //! cpu          prefetching and SIMD, the only unsafe code of the store
 //!
-//! keyspace/    all shards behind their locks, and the memory limit
-//! index/       key → entry, SCAN and batched prefetching
+//! keyspace/    all shards behind their locks, the memory limit, and the shard to evict from
+//! db/          one database in one shard: reads and writes of keys, which keep all its parts consistent
+//! index/       key → entry, cache tag → entries, SCAN, PURGE and batched prefetching
 //! value/       the data types: lists, sets, sorted sets, hashes and streams
 //! attributes/  the format of stale window, cache tags and cost of the load
 //! memory/      allocation, defragmentation and maxmemory
@@ -33,7 +42,6 @@
 
 pub mod attributes;
 pub mod capture;
-pub mod collections;
 mod cpu;
 pub mod curve;
 pub mod db;
@@ -47,12 +55,10 @@ pub mod local_slot;
 pub mod maintenance;
 pub mod memory;
 pub mod observe;
-pub mod put;
 mod recovery;
-pub mod rename;
 pub mod shard;
 pub mod shard_set;
-pub mod string_edit;
+pub mod table;
 #[cfg(test)]
 mod tests;
 pub mod transfer;

@@ -43,7 +43,7 @@ pub fn next_expiry_ms(keyspace: &Keyspace) -> u64 {
     for number in 0..keyspace.shards() {
         let Some(shard) = keyspace.try_lock(number) else { return 0 };
         for (_, db) in shard.dbs() {
-            next_ms = next_ms.min(db.expiry.next_ms()).min(db.field_expiry.next_ms());
+            next_ms = next_ms.min(db.expiry.next_ms()).min(db.field_expiry.index.next_ms());
         }
     }
     next_ms

@@ -49,10 +49,10 @@ impl Shard {
             self.note_dropped(&taken);
             self.removals = self.removals + taken.removals;
             self.allocate_tables(number);
-            if let Some(observers) = taken.take_observers() {
+            if let Some(observers) = taken.observers.take() {
                 let db = self.db(number);
                 db.adopt_observers(observers, None, 0);
-                db.note_loss();
+                db.observers.note_loss();
             }
             damaged.push(taken);
         }
@@ -108,8 +108,8 @@ mod tests {
         let shard = key.shard;
         let db = 17 % DBS;
         let flag = Arc::new(AtomicBool::new(false));
-        keyspace.lock(shard).db(db).watch(b"17", Arc::clone(&flag));
-        keyspace.lock(shard).db(db).add_blocked_client(b"17");
+        keyspace.lock(shard).db(db).observers_mut().watch(b"17", Arc::clone(&flag));
+        keyspace.lock(shard).db(db).observers_mut().add_blocked_client(b"17");
         let others = entries(&keyspace, 1 - shard);
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let (_untouched, mut guard) = match shard {
@@ -117,7 +117,7 @@ mod tests {
                 _ => (Some(keyspace.lock(0)), keyspace.lock(1)),
             };
             let found = guard.db(db).find(&key, NOW_MS).expect("it was stored");
-            guard.db(db).arena.free(found.handle);
+            guard.db(db).table.arena.free(found.handle);
             panic!("the entry is free, and still in the index");
         }));
         assert!(outcome.is_err() && flag.load(Ordering::Relaxed));
@@ -145,7 +145,7 @@ mod tests {
         let keyspace = filled();
         let mut guard = keyspace.lock(0);
         let outcome = catch_unwind(AssertUnwindSafe(|| {
-            guard.db(0).index.allocate_tables();
+            guard.db(0).table.index.allocate_tables();
             panic!("like a command called by a script");
         }));
         guard.clear_after_panic();

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::db::Db;
 use super::key::ShardMap;
 use crate::eviction::policy::Policy;
-use crate::eviction::rounds::Quota;
 use crate::eviction::s3fifo::EvictionSlice;
+use crate::eviction::victims::Evictor;
+use crate::keyspace::rounds::Quota;
+use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_blocks::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
@@ -114,10 +116,10 @@ impl Shard {
     fn make_db(&mut self, index: usize) {
         let mut db = Box::new(Db::new(self.shard_map.clone(), self.policy, self.expiry_origin_ms));
         if self.events_enabled {
-            db.set_events_enabled(true);
+            db.observers.set_events_enabled(true);
         }
         if self.modified_keys_enabled {
-            db.set_modified_keys_enabled(true);
+            db.observers.set_modified_keys_enabled(true);
         }
         self.dbs[index] = Some(db);
         self.pass_rules(index);
@@ -137,11 +139,11 @@ impl Shard {
         self.dbs[number & self.index_mask].as_deref()
     }
 
-    /// Appends the modified keys that clients block on ([`Db::add_blocked_client`]), with their database numbers.
+    /// Appends the modified keys that clients block on, with their database numbers.
     pub fn take_ready_keys(&mut self, into: &mut impl Extend<(usize, Box<[u8]>)>) {
         for (db, number) in self.dbs.iter_mut().zip(self.first_db..) {
             if let Some(db) = db {
-                into.extend(db.take_ready_keys().into_iter().map(|key| (number, key)));
+                into.extend(db.observers.take_ready_keys().into_iter().map(|key| (number, key)));
             }
         }
     }
@@ -170,7 +172,7 @@ impl Shard {
         self.unpublished_usage = self.unpublished_usage - taken.published_usage;
         taken.published_usage = MemoryUsage::default();
         self.removals = self.removals + taken.removals;
-        if let Some(observers) = taken.take_observers() {
+        if let Some(observers) = taken.observers.take() {
             self.db(number).adopt_observers(observers, Some(&taken), 0);
         }
         if taken.used_bytes() > 0 {
@@ -181,7 +183,7 @@ impl Shard {
 
     /// Reports the loss of the copies in a database that is dropped as a whole.
     pub(super) fn note_dropped(&self, db: &Db) {
-        if db.follows_any() {
+        if db.observers.follows_any() {
             self.copy_losses.fetch_or(1 << self.first_db, Ordering::AcqRel);
         }
     }
@@ -190,14 +192,14 @@ impl Shard {
     pub(super) fn allocate_tables(&mut self, number: usize) {
         let db = self.db(number);
         db.has_changed = true;
-        db.index.allocate_tables();
+        db.table.index.allocate_tables();
     }
 
     /// Swaps two databases (SWAPDB). Invalidates WATCH for keys that exist in either one. An expired key on one
     /// side alone does not count.
     pub fn swap_dbs(&mut self, a: usize, b: usize, now_ms: u64) {
-        let observers_a = self.db(a).take_observers();
-        let observers_b = self.db(b).take_observers();
+        let observers_a = self.db(a).observers_mut().take();
+        let observers_b = self.db(b).observers_mut().take();
         self.dbs.swap(a, b);
         for (number, other, observers) in [(a, b, observers_a), (b, a, observers_b)] {
             self.pass_rules(number);
@@ -268,12 +270,17 @@ impl Shard {
         let fullest = dbs
             .iter_mut()
             .flatten()
-            .max_by_key(|db| db.used_bytes().saturating_sub(db.queues.pinned_bytes()))?;
-        let freed = fullest.evict(rng, slice);
+            .max_by_key(|db| db.used_bytes().saturating_sub(db.eviction.queues.pinned_bytes()))?;
+        let freed = Evictor::new(fullest).evict(rng, slice);
         if freed.is_some() || slice.stop.is_some() {
             return freed;
         }
-        dbs.iter_mut().flatten().find_map(|db| db.evict(rng, slice))
+        for db in dbs.iter_mut().flatten() {
+            if let Some(freed) = Evictor::new(db).evict(rng, slice) {
+                return Some(freed);
+            }
+        }
+        None
     }
 
     /// Defragments databases whose free cells exceed their share. Returns true if work remains.
@@ -282,8 +289,8 @@ impl Shard {
         for db in self.dbs_mut() {
             let free = db.reusable_bytes();
             let sparse = free > REUSABLE_MIN_BYTES && free > db.used_bytes() / SPARSE_SHARE;
-            if sparse || db.index_is_sparse() {
-                more |= db.defrag_slice(sparse);
+            if sparse || db.table.index.is_sparse() {
+                more |= Defragmenter::new(db).defrag_slice(sparse);
             }
         }
         more

@@ -16,6 +16,9 @@ use super::keyspace::guard::ShardGuard;
 use super::local_slot::LocalSlot;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
+use crate::eviction::victims::Evictor;
+use crate::expiry::active::ActiveExpiry;
+use crate::memory::defrag::Defragmenter;
 use larder_base::rng::Rng;
 
 const DBS: u64 = 3;
@@ -120,7 +123,7 @@ impl World {
             88 => self.expire(db),
             89..=92 => self.evict(db),
             93..=97 => {
-                self.guard().db(db).defrag_slice(true);
+                Defragmenter::new(self.guard().db(db)).defrag_slice(true);
             }
             98 => self.change_policy(),
             _ => self.swap_dbs(db),
@@ -243,7 +246,7 @@ impl World {
         self.forget_expired(db);
         let slice = 1 + self.rng.below(50) as usize;
         let mut guard = self.keyspace.lock(0);
-        while guard.db(db).expire(self.now_ms, slice) == slice {
+        while ActiveExpiry::new(guard.db(db)).expire(self.now_ms, slice) == slice {
             guard.db(db).validate();
         }
         assert_eq!(guard.db(db).entries(), self.model[db].len());
@@ -255,7 +258,7 @@ impl World {
         let mut guard = keyspace.lock(0);
         let policy = keyspace.policy();
         let before = guard.db(db).entries();
-        let evicted = guard.db(db).evict(&mut self.rng, &mut EvictionSlice::default());
+        let evicted = Evictor::new(guard.db(db)).evict(&mut self.rng, &mut EvictionSlice::default());
         let after = guard.db(db).entries();
         assert_eq!(before - after, usize::from(evicted.is_some()));
         if policy == Policy::NoEviction {
@@ -265,7 +268,7 @@ impl World {
             assert_eq!(evicted.is_some(), before > 0, "there was something to evict");
         }
         let held = guard.db(db);
-        let rebuilding = held.queue_rebuild_block.is_some();
+        let rebuilding = held.eviction.queue_rebuild_block.is_some();
         self.model[db].retain(|key, (_, expires_at_ms)| {
             let found = held.peek(&keyspace.shard_map().key(key)).is_some();
             assert!(
@@ -288,7 +291,7 @@ impl World {
         for db in 0..DBS as usize {
             // Sometimes the queue rebuild continues during the next operations.
             if self.rng.below(3) > 0 {
-                while guard.db(db).rebuild_queues_slice() {}
+                while Evictor::new(guard.db(db)).rebuild_queues_slice() {}
             }
         }
     }
@@ -300,7 +303,7 @@ impl World {
         let shard_map = self.keyspace.shard_map();
         let flags: Vec<Arc<AtomicBool>> = watched.iter().map(|_| Arc::default()).collect();
         for (key, flag) in watched.iter().zip(&flags) {
-            guard.db(db).watch(key, Arc::clone(flag));
+            guard.db(db).observers_mut().watch(key, Arc::clone(flag));
         }
         if self.rng.below(4) == 0 {
             let had: Vec<bool> =
@@ -315,7 +318,7 @@ impl World {
             self.model.swap(db, other);
         }
         for (key, flag) in watched.iter().zip(&flags) {
-            guard.db(db).unwatch(key, flag);
+            guard.db(db).observers_mut().unwatch(key, flag);
         }
     }
 
@@ -351,17 +354,17 @@ impl World {
 /// All keys of a complete scan without changes, each exactly once.
 fn scan_all(db: &Db) -> HashSet<Vec<u8>> {
     let mut keys = HashSet::new();
-    let mut slot = db.index.next_occupied(LocalSlot::FIRST);
+    let mut slot = db.table.index.next_occupied(LocalSlot::FIRST);
     while let Some(number) = slot {
         let mut position = Some(ScanPosition::default());
         while let Some(from) = position {
             let mut handles = Vec::new();
-            position = db.index.scan(number, from, 7, &mut handles);
+            position = db.table.index.scan(number, from, 7, &mut handles);
             for handle in handles {
-                assert!(keys.insert(db.key_of(handle).to_vec()), "returned twice without a change");
+                assert!(keys.insert(db.table.key(handle).to_vec()), "returned twice without a change");
             }
         }
-        slot = db.index.next_occupied(number.next());
+        slot = db.table.index.next_occupied(number.next());
     }
     keys
 }
@@ -429,10 +432,10 @@ fn a_scan_returns_every_key_that_exists_throughout() {
         // Growth must end, or the scan might not.
         while let Some(from) = position {
             let mut handles = Vec::new();
-            position = db.index.scan(slot, from, count, &mut handles);
+            position = db.table.index.scan(slot, from, count, &mut handles);
             // The position travels to the client and back.
             position = position.map(|position| ScanPosition::from_bits(position.to_bits()));
-            seen.extend(handles.iter().map(|&handle| db.key_of(handle).to_vec()));
+            seen.extend(handles.iter().map(|&handle| db.table.key(handle).to_vec()));
             for _ in 0..if steps < 400 { grows } else { 0 } {
                 mutate(&mut db, &shard_map, &mut rng, &mut held, true);
             }
@@ -461,8 +464,8 @@ fn db_with_object(name: &[u8]) -> (Db, Found) {
 }
 
 fn lose_object(db: &mut Db, found: Found) {
-    let number = entry::object_number(db.arena.cell(found.handle));
-    assert!(db.objects.remove(number).is_some());
+    let number = entry::object_number(db.table.arena.cell(found.handle));
+    assert!(db.table.objects.remove(number).is_some());
 }
 
 #[test]
@@ -478,13 +481,13 @@ fn a_missing_object_does_not_read_as_an_empty_string() {
 fn a_long_key_without_its_object_does_not_read_as_empty() {
     let (mut db, found) = db_with_object(&[b'k'; entry::INLINE_KEY_MAX + 1]);
     lose_object(&mut db, found);
-    db.key_of(found.handle);
+    db.table.key(found.handle);
 }
 
 #[test]
 fn the_empty_key_may_have_an_object() {
     let (db, found) = db_with_object(b"");
-    assert_eq!(db.key_of(found.handle), b"");
+    assert_eq!(db.table.key(found.handle), b"");
 }
 
 #[test]
@@ -497,7 +500,7 @@ fn a_removed_value_is_dropped_after_the_lock_is_released() {
     db.set_string(&key, None, NewString { bytes: &big, raw: false }, ExpiryUpdate::Clear, START_MS)
         .expect("room");
     let found = db.find(&key, START_MS).expect("it was set");
-    assert_eq!(entry::kind(db.arena.cell(found.handle)), entry::EntryKind::Object);
+    assert_eq!(entry::kind(db.table.arena.cell(found.handle)), entry::EntryKind::Object);
     db.remove(key.hashed, found);
     assert_eq!(db.garbage.len(), 1);
     drop(guard);

@@ -16,6 +16,7 @@ use larder::base::rng::Rng;
 use larder::store::db::{Db, ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::eviction::s3fifo::EvictionSlice;
+use larder::store::eviction::victims::Evictor;
 use larder::store::key::ShardMap;
 
 use traces::{SPECS, Spec, Trace};
@@ -67,7 +68,9 @@ impl Cache {
             return true;
         }
         while shard.entries() >= self.capacity {
-            shard.evict(&mut self.rng, &mut EvictionSlice::default()).expect("an entry can be evicted");
+            Evictor::new(shard)
+                .evict(&mut self.rng, &mut EvictionSlice::default())
+                .expect("an entry can be evicted");
         }
         shard.set_string(&key, None, VALUE, ExpiryUpdate::Clear, NOW_MS).expect("the arena is not full");
         false

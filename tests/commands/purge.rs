@@ -117,7 +117,7 @@ fn work_of_a_tag_purge(other_keys: usize) -> (usize, usize) {
                 true
             };
             let visitor = PurgeVisitor { enter_slot, on_removed: |_: &[u8]| {} };
-            next = server.hub.keyspace.lock(shard).db(0).purge_step(&target, from, 0, visitor);
+            next = target.purge_step(server.hub.keyspace.lock(shard).db(0), from, 0, visitor);
             steps += 1;
         }
     }

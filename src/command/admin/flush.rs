@@ -144,7 +144,7 @@ fn revoke_fill_leases(cx: &mut Cx<'_>, number: usize) {
     for shard in cx.hub.keyspace.map_of(number).database_shards() {
         cx.data.with_shard(shard, |shard| {
             if let Some(db) = shard.existing_db_mut(number) {
-                db.revoke_fill_leases(|_| true);
+                db.fill_leases().revoke(|_| true);
             }
         });
     }
@@ -157,7 +157,7 @@ fn flush_all_slots(cx: &mut Cx<'_>, number: usize, removed: &mut usize) -> Vec<B
     let mut detached = Vec::new();
     for shard in cx.hub.keyspace.map_of(number).database_shards() {
         cx.data.with_shard(shard, |shard| match shard.existing_db_mut(number) {
-            Some(db) if db.follows_any() && *removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
+            Some(db) if db.observers().follows_any() && *removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
                 *removed += db.flush_visible_slots();
             }
             _ => detached.extend(shard.take_db(number)),

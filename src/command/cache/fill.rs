@@ -39,14 +39,17 @@ pub(super) fn open_lease<'c>(
     let terms =
         LeaseTerms { grant, holder: cx.session.connection_id(), user: cx.session.user_id(), period, wait_ms };
     let bytes_max = cx.hub.keyspace.fill_leases_bytes_max();
-    cx.data.db(key).open_fill_lease(key.bytes, terms, bytes_max)
+    cx.data.db(key).fill_leases().open(key.bytes, terms, bytes_max)
 }
 
 /// Returns the lease of a key if it is open and has this token.
 pub(super) fn lease_of_token(db: &Db, key: &Key<'_>, token: &[u8], now_ms: u64) -> Option<FillLease> {
     let digits = str::from_utf8(token).ok().filter(|digits| digits.len() == TOKEN_DIGITS)?;
     let grant = Grant::Token(u64::from_str_radix(digits, 16).ok()?);
-    db.fill_lease(key.bytes).filter(|lease| lease.terms.grant == grant && lease.is_open(now_ms)).copied()
+    db.observers()
+        .fill_lease(key.bytes)
+        .filter(|lease| lease.terms.grant == grant && lease.is_open(now_ms))
+        .copied()
 }
 
 /// A write whose value is refreshed early.
@@ -63,12 +66,13 @@ impl Fill {
     pub fn with_token(cx: &mut Cx<'_>, key: &Key<'_>, token: &[u8], tags: Option<Args<'_>>) -> Option<Self> {
         let db = cx.data.db(key);
         if let Some(lease) = lease_of_token(db, key, token, cx.now_ms) {
-            if !tags.into_iter().flat_map(Args::iter).any(|tag| db.is_purged_since(&lease, tag)) {
+            if !tags.into_iter().flat_map(Args::iter).any(|tag| db.fill_leases().is_purged_since(&lease, tag))
+            {
                 let cost_ms = cx.now_ms.saturating_sub(lease.terms.period.start_ms);
                 return Some(Self { cost_ms, has_token: true });
             }
             // The next caller can load the key at once.
-            db.close_fill_lease(key.bytes);
+            db.fill_leases().close(key.bytes);
         }
         if let Some(rule) = cx.data.rule(key.bytes) {
             rule.stats.refused_fills.increment();
@@ -86,7 +90,7 @@ impl Fill {
 
     #[inline(never)]
     fn of_last_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
-        let lease = *cx.data.db(key).fill_lease(key.bytes)?;
+        let lease = *cx.data.db(key).observers().fill_lease(key.bytes)?;
         let rule = cx.data.rule(key.bytes).filter(|rule| rule.options.guard)?;
         let now_ms = cx.now_ms;
         let costs_ms =
@@ -113,11 +117,11 @@ impl Fill {
     /// Records the fill, after the value was stored.
     pub fn finish(self, cx: &mut Cx<'_>, key: &Key<'_>) {
         if self.has_token {
-            cx.data.db(key).close_fill_lease(key.bytes);
+            cx.data.db(key).fill_leases().close(key.bytes);
             if let Some(rule) = cx.data.rule(key.bytes) {
                 count_fill(rule, self.cost_ms);
             }
-        } else if let Some(lease) = cx.data.db(key).fill_lease_mut(key.bytes) {
+        } else if let Some(lease) = cx.data.db(key).fill_leases().get_mut(key.bytes) {
             lease.record_plain_fill();
         }
     }
@@ -148,7 +152,7 @@ fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, cost_ms: 
         }
         _ => return,
     };
-    if let Some(lease) = cx.data.db(key).fill_lease_mut(key.bytes) {
+    if let Some(lease) = cx.data.db(key).fill_leases().get_mut(key.bytes) {
         lease.evidence = evidence;
     }
 }

@@ -141,7 +141,7 @@ fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> 
     if outcome != FillOutcome::Unawaited && !wait::has_waited(cx) {
         for name in awaited {
             let key = cx.data.key(name);
-            if let Some(lease) = cx.data.db(&key).fill_lease_mut(name) {
+            if let Some(lease) = cx.data.db(&key).fill_leases().get_mut(name) {
                 lease.waiters += 1;
                 lease.arrivals_ms += cx.now_ms.saturating_sub(lease.terms.period.start_ms);
             }
@@ -154,7 +154,7 @@ fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> 
 fn wait_period(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<Period> {
     cx.guarding_rule(key)?;
     let db = cx.data.read_db(key);
-    let terms = db.fill_lease(key.bytes).filter(|lease| lease.is_open(cx.now_ms))?.terms;
+    let terms = db.observers().fill_lease(key.bytes).filter(|lease| lease.is_open(cx.now_ms))?.terms;
     let wait = Period { length_ms: terms.wait_ms, ..terms.period };
     let is_awaited = wait.lasts(cx.now_ms)
         && terms.holder != cx.session.connection_id()
@@ -186,7 +186,7 @@ fn record_wait(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule, is_filled: bool) {
         return;
     }
     let reader = cx.session.connection_id();
-    let lease = cx.data.db(key).fill_lease_mut(key.bytes);
+    let lease = cx.data.db(key).fill_leases().get_mut(key.bytes);
     // MGET also has keys for which it has not waited, and a gateway reads all of them once more at the end.
     let lease = lease.filter(|lease| lease.ended_waiters < lease.waiters && lease.terms.holder != reader);
     let Some(lease) = lease else { return };
@@ -210,8 +210,12 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule) {
     let reader = cx.session.connection_id();
     let mut unfilled_since_ms = None;
     // Some frameworks read twice. After an early null they have found the value again, and have loaded nothing.
-    let last =
-        cx.data.db(key).fill_lease_mut(key.bytes).filter(|last| last.terms.grant != Grant::EarlyRefresh);
+    let last = cx
+        .data
+        .db(key)
+        .fill_leases()
+        .get_mut(key.bytes)
+        .filter(|last| last.terms.grant != Grant::EarlyRefresh);
     if let Some(last) = last {
         if last.is_open(now_ms) {
             last.last_load.start_ms = now_ms;

@@ -112,7 +112,8 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let open = cx.data.db(&key).fill_lease(key.bytes).filter(|lease| lease.is_open(now_ms)).copied();
+    let open =
+        cx.data.db(&key).observers().fill_lease(key.bytes).filter(|lease| lease.is_open(now_ms)).copied();
     // A reader under GUARD has not promised a fill, so its lease does not keep this caller from loading a missing value.
     let promised = open.filter(|lease| matches!(lease.terms.grant, Grant::Token(_)));
     if let Some(lease) = promised
@@ -182,7 +183,7 @@ fn unlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let db = cx.data.db(&key);
     let is_held = lease_of_token(db, &key, &args[2], cx.now_ms).is_some();
     if is_held {
-        db.close_fill_lease(key.bytes);
+        db.fill_leases().close(key.bytes);
     }
     cx.reply.integer(i64::from(is_held));
     Ok(())

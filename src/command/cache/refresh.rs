@@ -29,7 +29,7 @@ pub(super) fn refreshes_early(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> b
 fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
     let Some(rule) = cx.guarding_rule(key).filter(|rule| rule.options.refresh) else { return false };
     let db = cx.data.db(key);
-    if db.fill_lease(key.bytes).is_some_and(|lease| lease.is_open(cx.now_ms)) {
+    if db.observers().fill_lease(key.bytes).is_some_and(|lease| lease.is_open(cx.now_ms)) {
         return false;
     }
     let cost_ms = u64::from(db.attributes(found).cost_ms());
@@ -47,6 +47,7 @@ pub fn hides(cx: &mut Cx<'_>, key: &Key<'_>) -> bool {
         && cx
             .data
             .db(key)
+            .observers()
             .fill_lease(key.bytes)
             .is_some_and(|lease| lease.terms.grant == Grant::EarlyRefresh && lease.is_open(cx.now_ms))
 }

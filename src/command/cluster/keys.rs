@@ -56,7 +56,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             let db = shard.existing_db_mut(0)?;
             let count = (wanted - found).min(ENTRIES_PER_LOCK_MAX);
             // The scan may continue with later slots, whose keys are skipped.
-            let (next, _) = db.scan(step, count, *now_ms, None, |key| {
+            let (next, _) = db.scanner().scan(step, count, *now_ms, None, |key| {
                 if found < wanted && slot_of(key) == slot {
                     reply.bulk(key);
                     found += 1;

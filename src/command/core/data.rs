@@ -15,7 +15,7 @@ use larder_hub::clients::blocked::BlockedKey;
 use larder_hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use larder_hub::stats::usage::ReadSample;
 use larder_store::curve::SampledKey;
-use larder_store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found, ReadEntry};
+use larder_store::db::{Db, Found, ReadEntry};
 use larder_store::index::prefetch::PrefetchTarget;
 use larder_store::key::{Key, ShardMap};
 use larder_store::keyspace::Keyspace;
@@ -23,6 +23,7 @@ use larder_store::keyspace::guard::ShardGuard;
 use larder_store::memory::stats::RemovalStats;
 use larder_store::shard::Shard;
 use larder_store::shard_set::ShardSet;
+use larder_store::table::ACCESS_CLOCK_PERIOD_MS;
 
 const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
 

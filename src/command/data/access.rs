@@ -11,8 +11,8 @@ use crate::data::growth;
 use larder_config::Config;
 use larder_hub::pubsub::keyspace_events::{self, EventClass, KeyspaceEvent};
 use larder_resp::error::Error;
-use larder_store::collections::{EditError, EditOutcome, KeyOutcome};
 use larder_store::db::ExpiryUpdate;
+use larder_store::db::collections::{EditError, EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::{Thresholds, Typed, Value};
 

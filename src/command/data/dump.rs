@@ -22,9 +22,9 @@ use larder_resp::shape::Shape;
 use larder_store::attributes::Attributes;
 use larder_store::capture::records::put_attributes;
 use larder_store::db::Found;
+use larder_store::db::put::NewValue;
 use larder_store::entry::Metadata;
 use larder_store::key::Key;
-use larder_store::put::NewValue;
 use larder_store::value::Value;
 
 /// Rows of the command table.

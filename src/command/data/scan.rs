@@ -216,10 +216,10 @@ fn walk(
         };
         let (step, seen, is_hiding) = cx.data.with_shard(first_shard + shard, |locked| {
             let Some(db) = locked.existing_db_mut(number) else { return (None, 0, false) };
-            let (step, seen) = db.scan_slot(from, wanted, now_ms, wanted_type, visit);
+            let (step, seen) = db.scanner().scan_slot(from, wanted, now_ms, wanted_type, visit);
             let owned = LocalSlot::from_index((end as usize).saturating_sub(shard).div_ceil(shards));
             let passed = from.slot..step.map_or(owned, |step| step.slot.min(owned));
-            (step, seen, owned_end.is_some() && db.hides_any(passed))
+            (step, seen, owned_end.is_some() && db.observers().hides_any(passed))
         });
         if is_hiding {
             // The slot has just changed its owner.
@@ -371,7 +371,7 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                         found.push(key);
                     }
                 };
-                db.scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit).0
+                db.scanner().scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit).0
             });
         }
     }
@@ -396,8 +396,9 @@ fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let key = (0..weights.len()).find_map(|offset| {
         let (shard, _) = weights[(first + offset) % weights.len()];
         let rng = &mut cx.worker.rng;
-        cx.data
-            .with_shard(shard, |shard| Some(shard.existing_db_mut(number)?.random_key(rng, now_ms)?.to_vec()))
+        cx.data.with_shard(shard, |shard| {
+            Some(shard.existing_db_mut(number)?.sampler().random_key(rng, now_ms)?.to_vec())
+        })
     });
     match key {
         Some(key) => cx.reply.bulk(&key),

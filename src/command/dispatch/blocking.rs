@@ -33,7 +33,7 @@ pub struct ParkedCommand {
 pub fn leave_queues(hub: &Hub, waiter: &Waiter) {
     hub.clients.blocked.remove(waiter);
     for (db, name) in &waiter.keys {
-        hub.keyspace.with_key(*db, name, |db, _| db.remove_blocked_client(name));
+        hub.keyspace.with_key(*db, name, |db, _| db.observers_mut().remove_blocked_client(name));
     }
 }
 

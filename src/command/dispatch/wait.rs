@@ -152,7 +152,7 @@ fn join_queues(cx: &mut Cx<'_>, names: &[&[u8]], ticket: Option<u64>) -> Arc<Wai
     let mut keys: Vec<(usize, Box<[u8]>)> = Vec::with_capacity(names.len());
     for name in names {
         let key = cx.data.key(name);
-        cx.data.db(&key).add_blocked_client(name);
+        cx.data.db(&key).observers_mut().add_blocked_client(name);
         keys.push((db, name.into()));
     }
     cx.hub.clients.blocked.register(&cx.session.client, waits_for, keys, cx.data.locked_shards(), ticket)

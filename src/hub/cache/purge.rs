@@ -145,9 +145,9 @@ impl Purge {
         };
         let mut db = shard.existing_db_mut(self.db);
         if let Some(db) = db.as_mut().filter(|_| from == PurgeCursor::default()) {
-            db.revoke_purged_fills(&self.target);
+            self.target.revoke_fills(db);
         }
-        *cursor = db.and_then(|db| db.purge_step(&self.target, from, now_ms, visitor));
+        *cursor = db.and_then(|db| self.target.purge_step(db, from, now_ms, visitor));
         if events.is_empty() {
             drop(shard);
         } else {

@@ -10,7 +10,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::db::Db;
 use larder_store::index::ScanPosition;
-use larder_store::transfer::digest::{KEY_BYTES, SlotChecksum};
+use larder_store::transfer::digest::{CopyRepair, KEY_BYTES, SlotChecksum};
 use larder_store::transfer::dirty_keys::MIGRATION_DB;
 use larder_store::value::digest::of_bytes;
 
@@ -89,7 +89,8 @@ pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) 
     let mut sums = Vec::new();
     for names in names.chunks(KEYS_PER_STEP) {
         let now_ms = hub.clock.wall_ms();
-        let begin = |db: &mut Db| names.iter().map(|name| db.key_checksum(name, seed, now_ms)).collect();
+        let begin =
+            |db: &mut Db| names.iter().map(|name| SlotChecksum::of_key(db, name, seed, now_ms)).collect();
         let checksums: Vec<SlotChecksum> = with_db(hub, slot, begin).await;
         for checksum in checksums {
             sums.push(complete(hub, slot, checksum).await);
@@ -107,7 +108,7 @@ pub async fn sample_keys(
     names: &mut Vec<Vec<u8>>,
 ) -> Option<ScanPosition> {
     let number = hub.keyspace.shard_map().slot_in_shard(slot);
-    with_db(hub, slot, |db| db.sample_keys(number, from, names)).await
+    with_db(hub, slot, |db| CopyRepair::new(db).sample_keys(number, from, names)).await
 }
 
 /// Runs `with` under the lock of a slot's shard, once no long command holds it.
@@ -124,7 +125,7 @@ pub async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db) -> R) 
 /// Runs the remaining steps of a checksum in a slot.
 async fn complete(hub: &Hub, slot: Slot, mut checksum: SlotChecksum) -> u64 {
     while !checksum.is_complete() {
-        with_db(hub, slot, |db| db.checksum_step(&mut checksum, hub.clock.wall_ms())).await;
+        with_db(hub, slot, |db| checksum.step(db, hub.clock.wall_ms())).await;
         if checksum.sum != 0 || !checksum.is_complete() {
             yield_to_others().await;
         }

@@ -14,6 +14,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
+use larder_store::transfer::digest::CopyRepair;
 use larder_store::transfer::export::UNCHANGED_KEYS_MAX;
 use larder_store::transfer::import::{LostKey, SlotImport};
 
@@ -91,7 +92,7 @@ impl IncomingCopy {
             let Some(&slot) = self.unlisted.last() else { break };
             let now_ms = self.hub.clock.wall_ms();
             let next = self.hub.keyspace.with_slot(slot, |db, number| {
-                db.list_outdated_step(number, self.position, seed, now_ms, &mut keys)
+                CopyRepair::new(db).list_outdated_step(number, self.position, seed, now_ms, &mut keys)
             });
             self.position = next.unwrap_or_default();
             if next.is_none() {

@@ -18,7 +18,7 @@ use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::index::ScanPosition;
-use larder_store::transfer::digest::{Resent, SAMPLED_NAME_MAX};
+use larder_store::transfer::digest::{CopyRepair, Resent, SAMPLED_NAME_MAX};
 
 /// Cost in keys, about 1 MB, after which a repair waits for the replica. So it adds little to the backlog.
 const REPAIR_BATCH_KEYS: usize = 2_048;
@@ -71,7 +71,7 @@ impl Repair {
                 let now_ms = hub.clock.wall_ms();
                 let cost = &mut self.cost;
                 next =
-                    with_db(&hub, slot, |db| db.log_expiring_step(number, from, resent, now_ms, cost)).await;
+                    with_db(&hub, slot, |db| CopyRepair::new(db).log_expiring_step(number, from, resent, now_ms, cost)).await;
                 if self.cost >= REPAIR_BATCH_KEYS {
                     self.wait_for_replica().await?;
                 } else if next.is_some() {
@@ -150,7 +150,7 @@ impl Repair {
         for (name, (own, theirs)) in names.iter().zip(own.into_iter().zip(theirs)) {
             if own != theirs {
                 // The log gets the present state of the key, so a write since the checksum does no harm.
-                self.cost += with_db(&hub, slot, |db| db.log_again(name)).await;
+                self.cost += with_db(&hub, slot, |db| CopyRepair::new(db).log_again(name)).await;
             }
         }
         if self.cost >= REPAIR_BATCH_KEYS {

@@ -34,7 +34,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::NO_REPLICAS;
 use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
 use larder_hub::Hub;
-use larder_store::transfer::slots::PURGED_PER_STEP;
+use larder_store::transfer::slots::{PURGED_PER_STEP, SlotRole};
 
 /// Maximum number of empty slots in one purge step.
 const DIRTY_SLOTS_PER_STEP: usize = 256;
@@ -425,7 +425,7 @@ impl SlotOwnership {
 
     fn suspend_eviction(&self, slots: &SlotSet, is_paused: bool) {
         for slot in slots.iter() {
-            self.hub.keyspace.with_slot(slot, |db, number| db.set_paused(number, is_paused));
+            self.hub.keyspace.with_slot(slot, |db, number| SlotRole::new(db, number).set_paused(is_paused));
         }
     }
 

@@ -4,20 +4,23 @@ use super::{
     ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf, CacheTag, Freshness, TAG_BYTES_MAX, TAG_LINK_BYTES,
     TAGS_MAX,
 };
+use crate::db::put::NewValue;
 use crate::db::{Db, ExpiryUpdate};
 use crate::entry::Metadata;
 use crate::eviction::policy::Policy;
-use crate::index::purge::PurgeVisitor;
+use crate::expiry::active::ActiveExpiry;
+use crate::index::purge::{PurgeStep, PurgeVisitor};
 use crate::key::{Key, ShardMap};
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::CELL_BYTES_MAX;
-use crate::put::NewValue;
+use crate::memory::defrag::Defragmenter;
 use crate::transfer::digest::EntryDigest;
 use crate::transfer::export::SlotExport;
 use crate::transfer::import::SlotImport;
 use crate::transfer::record::PART_BYTES;
 use crate::transfer::send_buffer::SendBuffer;
+use crate::transfer::slots::SlotRole;
 use crate::transfer::tests::{START_MS, deliver, keyspace, migrating_slots, send_all, set};
 use larder_base::slot::slot_of;
 
@@ -39,7 +42,7 @@ fn all_attributes() -> AttributesBuf {
 }
 
 fn put(db: &mut Db, name: &[u8], value: &[u8], attributes: &AttributesBuf) {
-    let key = db.shard_map.key(name);
+    let key = db.table.shard_map.key(name);
     let metadata =
         Metadata { expires_at_ms: Some(EXPIRES_AT_MS), raw: false, attributes: attributes.as_attributes() };
     db.put(&key, db.peek(&key), NewValue::String(value.into()), metadata, START_MS).expect("room");
@@ -55,11 +58,11 @@ fn purge(db: &mut Db, name: &str, max: usize, is_selected: impl Fn(LocalSlot) ->
     let mut removed = Vec::new();
     let mut next = Some(LocalSlot::FIRST);
     while let Some(from) = next {
-        let before = db.index.entries();
+        let before = db.table.index.entries();
         let visitor =
             PurgeVisitor { enter_slot: &is_selected, on_removed: |key: &[u8]| removed.push(key.to_vec()) };
-        next = db.purge_tag(tag(name), from, max, START_MS, visitor);
-        assert!(before - db.index.entries() <= max);
+        next = PurgeStep { db, now_ms: START_MS, visitor }.purge_tag(tag(name), from, max);
+        assert!(before - db.table.index.entries() <= max);
     }
     db.validate();
     removed
@@ -101,7 +104,7 @@ fn only_valid_bytes_are_attributes() {
 fn edits_keep_the_attributes_and_drop_the_cost() {
     for (name, value) in forms() {
         let mut db = new_db();
-        let key = db.shard_map.key(&name);
+        let key = db.table.shard_map.key(&name);
         let edits: [fn(&mut Db, &Key<'_>); 3] = [
             |db, key| _ = db.edit_string(key, db.peek(key), START_MS, |string| string.append(&[b'x'; 40])),
             |db, key| assert!(db.write_range(key, db.peek(key).expect("it exists"), 1, b"x", START_MS)),
@@ -137,16 +140,16 @@ fn defragmentation_moves_tags_and_stale_marks() {
         put(&mut db, &name(number), &[b'v'; 100], &attributes);
     }
     assert_eq!(purge(&mut db, "old", 100, |_| true).len(), 18_000);
-    assert_eq!(db.expire(EXPIRES_AT_MS, 1000), 1000);
+    assert_eq!(ActiveExpiry::new(&mut db).expire(EXPIRES_AT_MS, 1000), 1000);
     let before = db.used_bytes();
-    while db.defrag_slice(true) {}
+    while Defragmenter::new(&mut db).defrag_slice(true) {}
     assert!(db.used_bytes() < before / 2, "no entry has moved");
     assert_eq!(
-        (attributes_of(&db, &db.shard_map.key(&name(19_990))), db.stale_entries),
+        (attributes_of(&db, &db.table.shard_map.key(&name(19_990))), db.attribute_index.stale_entries),
         (all_attributes(), 1000)
     );
     assert_eq!(purge(&mut db, "blue", 100, |_| true).len(), 2000);
-    assert_eq!((db.entries(), db.tags.bytes()), (0, 0));
+    assert_eq!((db.entries(), db.attribute_index.bytes()), (0, 0));
 }
 
 /// Copies the slots of a source as a migration does. `prepare` runs before the scan.
@@ -173,15 +176,15 @@ fn fresh_and_stale_entries_migrate_with_their_attributes() {
         for (now_ms, freshness) in [(START_MS, Freshness::Fresh), (EXPIRES_AT_MS, Freshness::Stale)] {
             let [source, target] = [1, 2].map(|seed| keyspace(0, Policy::AllkeysLru, seed));
             put(source.lock(0).db(0), &name, &value, &all_attributes());
-            source.lock(0).db(0).expire(now_ms, 1);
+            ActiveExpiry::new(source.lock(0).db(0)).expire(now_ms, 1);
             copy(&source, &target, now_ms, |_, _| {});
             let key = target.shard_map().key(&name);
             let mut shard = target.lock(0);
             let db = shard.db(0);
             assert_eq!(attributes_of(db, &key), all_attributes());
-            assert_eq!(db.freshness(db.peek(&key).expect("it has arrived").handle, now_ms), freshness);
+            assert_eq!(db.table.freshness(db.peek(&key).expect("it has arrived").handle, now_ms), freshness);
             assert!(purge(db, "red", 1, |_| true).is_empty(), "the slot is hidden");
-            db.show_slot(key.hashed.slot);
+            SlotRole::new(db, key.hashed.slot).show();
             assert_eq!(purge(db, "red", 1, |_| true), [name.as_slice()]);
         }
     }
@@ -193,7 +196,8 @@ fn a_resync_replaces_an_entry_that_differs_only_in_its_attributes() {
     let key = target.shard_map().key(b"{a}k");
     put(source.lock(0).db(0), key.bytes, b"v", &all_attributes());
     put(target.lock(0).db(0), key.bytes, b"v", &encode(STALE_SECONDS, COST_MS, &["red"]));
-    let digest = target.with_slot(key.slot, |db, _| db.entry_digest(db.peek(&key)?, 7, START_MS));
+    let digest =
+        target.with_slot(key.slot, |db, _| EntryDigest::of(&db.table, db.table.peek(&key)?, 7, START_MS));
     let Some(EntryDigest::Exact(digest)) = digest else { panic!("a short string has an exact digest") };
     copy(&source, &target, START_MS, |export, out| {
         export.compare(&source, key.bytes, digest, 7, START_MS, out)
@@ -204,22 +208,22 @@ fn a_resync_replaces_an_entry_that_differs_only_in_its_attributes() {
 #[test]
 fn a_stale_entry_expires_once_and_stays_until_the_end_of_its_window() {
     let mut db = new_db();
-    let [read, swept] = [&b"read"[..], b"swept"].map(|name| db.shard_map.key(name));
+    let [read, swept] = [&b"read"[..], b"swept"].map(|name| db.table.shard_map.key(name));
     for key in [read, swept] {
         put(&mut db, key.bytes, b"v", &all_attributes());
     }
     assert!(db.peek_stale(&read, EXPIRES_AT_MS - 1).is_none());
     for now_ms in [EXPIRES_AT_MS, WINDOW_END_MS - 1] {
         assert!(db.find(&read, now_ms).is_none());
-        db.expire(now_ms, 10);
+        ActiveExpiry::new(&mut db).expire(now_ms, 10);
         db.validate();
         assert!([read, swept].iter().all(|key| db.peek_stale(key, now_ms).is_some()));
-        assert_eq!((db.stale_entries, db.removals.expired), (2, 2));
+        assert_eq!((db.attribute_index.stale_entries, db.removals.expired), (2, 2));
     }
     assert!(db.peek_stale(&read, WINDOW_END_MS).is_none() && db.find(&read, WINDOW_END_MS).is_none());
-    assert_eq!(db.expire(WINDOW_END_MS, 10), 1);
+    assert_eq!(ActiveExpiry::new(&mut db).expire(WINDOW_END_MS, 10), 1);
     db.validate();
-    assert_eq!((db.entries(), db.removals.expired, db.tags.bytes()), (0, 2, 0));
+    assert_eq!((db.entries(), db.removals.expired, db.attribute_index.bytes()), (0, 2, 0));
 }
 
 #[test]
@@ -230,7 +234,7 @@ fn a_write_replaces_a_stale_entry() {
     let mut shard = keyspace.lock(0);
     let db = shard.db(0);
     db.validate();
-    let found = db.peek(&db.shard_map.key(b"k")).expect("it was set");
+    let found = db.peek(&db.table.shard_map.key(b"k")).expect("it was set");
     assert_eq!((db.entries(), db.string(found), db.metadata(found)), (1, &b"new"[..], Metadata::default()));
 }
 
@@ -241,7 +245,7 @@ fn a_purge_removes_only_its_tag_in_the_selected_slots() {
         let name = format!("{{{}}}{number}", number % 3);
         put(&mut db, name.as_bytes(), b"v", &encode(0, 0, &[if number % 2 == 0 { "even" } else { "odd" }]));
     }
-    let spared = db.shard_map.slot_in_shard(slot_of(b"1"));
+    let spared = db.table.shard_map.slot_in_shard(slot_of(b"1"));
     let removed = purge(&mut db, "even", 7, |slot| slot != spared);
     assert!(removed.len() == 200 && removed.iter().all(|key| !key.starts_with(b"{1}")));
     assert_eq!((purge(&mut db, "even", 7, |_| true).len(), db.entries()), (100, 300));
@@ -252,7 +256,7 @@ fn a_purge_spares_another_tag_with_the_same_hash() {
     let mut db = new_db();
     let mut names = std::collections::HashMap::new();
     let collision = (0..).map(|number: u32| number.to_string()).find_map(|name| {
-        Some([names.insert(db.shard_map.hash(name.as_bytes()) as u32, name.clone())?, name])
+        Some([names.insert(db.table.shard_map.hash(name.as_bytes()) as u32, name.clone())?, name])
     });
     let [purged, spared] = collision.expect("32 bits collide");
     for number in 0..50 {

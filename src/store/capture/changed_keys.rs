@@ -70,8 +70,8 @@ impl<'a> ChangedKeys<'a> {
             let mut guard = self.keyspace.lock(shard);
             for number in self.databases_in(shard) {
                 let db = guard.db(number);
-                db.observers.get_or_insert_default().changed_keys = keys(number);
-                db.release_idle_observers();
+                db.observers_mut().activate().changed_keys = keys(number);
+                db.observers.release_if_idle();
             }
         }
     }
@@ -85,7 +85,7 @@ impl<'a> ChangedKeys<'a> {
         let mut changes = ShardChanges { keyspace: self.keyspace, shard, keys: Vec::new() };
         for number in self.databases_in(shard) {
             let db = guard.db(number);
-            let keys = db.observers.as_mut().and_then(|observers| observers.changed_keys.as_mut());
+            let keys = db.observers.get_mut().and_then(|observers| observers.changed_keys.as_mut());
             let keys = keys.ok_or(ChangesLost)?;
             if keys.len() > 0 {
                 changes.keys.push((number, std::mem::replace(keys, self.empty_set(number))));
@@ -117,9 +117,12 @@ impl ShardChanges<'_> {
         while changed.len() < KEYS_PER_STEP && bytes < BYTES_PER_STEP {
             let Some((number, keys)) = self.keys.last_mut() else { break };
             let mut batch = keys.take(1);
-            let name = batch.keys.pop().filter(|_| !batch.flushed && !batch.overflowed).ok_or(ChangesLost)?;
+            if batch.flushed || batch.overflowed {
+                return Err(ChangesLost);
+            }
+            let name = batch.keys.pop().ok_or(ChangesLost)?;
             let db = guard.db(*number);
-            let found = db.peek_live(&db.shard_map.key(&name), now_ms);
+            let found = db.peek_live(&db.table.shard_map.key(&name), now_ms);
             let mut value = Vec::new();
             if let Some(found) = found {
                 rdb::encode(db.value(found), dialect, &mut value);

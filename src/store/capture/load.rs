@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 
 use crate::capture::records::KeyMeta;
-use crate::db::{Db, access_clock};
+use crate::db::Db;
+use crate::db::put::NewValue;
 use crate::entry::Metadata;
-use crate::key::Key;
+use crate::key::ShardMap;
 use crate::keyspace::{Keyspace, OutOfMemory};
-use crate::put::NewValue;
+use crate::table::access_clock;
 
 /// Keys that are stored under one hold of a shard's lock.
 pub const LOADED_PER_STEP: usize = 256;
@@ -28,6 +29,23 @@ impl LoadedKey<'_> {
     pub fn bytes(&self) -> usize {
         self.name.len() + self.value.bytes() + self.meta.attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
     }
+
+    /// Returns whether the key was stored.
+    fn store(self, db: &mut Db, shard_map: &ShardMap, now_ms: u64) -> bool {
+        let Self { name, meta, value, .. } = self;
+        let key = &shard_map.key(&name);
+        let found = db.peek(key);
+        let metadata =
+            Metadata { expires_at_ms: meta.expires_at_ms, raw: false, attributes: meta.attributes };
+        // The access clock cannot tell longer idle times apart.
+        let accessed_ms = now_ms.saturating_sub(meta.idle_seconds.min(u64::from(u16::MAX)) * 1000);
+        let stored = db.put(key, found, value, metadata, accessed_ms);
+        if meta.counter.is_some() {
+            let (queue, frequency) = meta.queue_and_frequency();
+            db.restore_access_stats(key, queue, frequency, access_clock(accessed_ms));
+        }
+        stored.is_ok()
+    }
 }
 
 impl Keyspace {
@@ -41,27 +59,12 @@ impl Keyspace {
         }
         let mut guard = self.lock(shard);
         let mut refused = 0;
-        for LoadedKey { db, name, meta, value } in keys.drain(..) {
-            refused +=
-                usize::from(!guard.db(db).put_loaded(&self.map_of(db).key(&name), meta, value, now_ms));
+        for key in keys.drain(..) {
+            let number = key.db;
+            if !key.store(guard.db(number), self.map_of(number), now_ms) {
+                refused += 1;
+            }
         }
         refused
-    }
-}
-
-impl Db {
-    /// Returns whether the key was stored.
-    fn put_loaded(&mut self, key: &Key<'_>, meta: KeyMeta<'_>, value: NewValue<'_>, now_ms: u64) -> bool {
-        let found = self.peek(key);
-        let metadata =
-            Metadata { expires_at_ms: meta.expires_at_ms, raw: false, attributes: meta.attributes };
-        // The access clock cannot tell longer idle times apart.
-        let accessed_ms = now_ms.saturating_sub(meta.idle_seconds.min(u64::from(u16::MAX)) * 1000);
-        let stored = self.put(key, found, value, metadata, accessed_ms);
-        if meta.counter.is_some() {
-            let (queue, frequency) = meta.queue_and_frequency();
-            self.restore_access_stats(key, queue, frequency, access_clock(accessed_ms));
-        }
-        stored.is_ok()
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::capture::changed_keys::{ChangedKeys, ChangesLost};
 use crate::capture::records::RecordBuffer;
 use crate::capture::walk::{SnapshotWalk, WalkInterrupted, WalkStep};
-use crate::collections::EditOutcome;
+use crate::db::collections::EditOutcome;
 use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::eviction::policy::Policy;
 use crate::key::ShardMap;
@@ -30,13 +30,13 @@ fn name(number: u64) -> Vec<u8> {
 }
 
 fn set_string(db: &mut Db, name: &[u8], bytes: &[u8]) {
-    let key = db.shard_map.key(name);
+    let key = db.table.shard_map.key(name);
     db.set_string(&key, db.peek(&key), NewString { bytes, raw: false }, ExpiryUpdate::Clear, 0)
         .expect("room");
 }
 
 fn add_members(db: &mut Db, name: &[u8], members: std::ops::Range<u64>) {
-    let key = db.shard_map.key(name);
+    let key = db.table.shard_map.key(name);
     let add = |set: &mut Set| {
         for member in members {
             set.add(format!("member:{member}").as_bytes(), &Thresholds::default());
@@ -65,7 +65,7 @@ fn contents(keyspace: &Keyspace) -> Contents {
     let shard = keyspace.lock(0);
     let keys = shard.dbs().flat_map(|(number, db)| (0..2 * KEYS).map(move |key| (number, db, name(key))));
     let digest = |(number, db, name): (usize, &Db, Vec<u8>)| {
-        let found = db.peek(&db.shard_map.key(&name))?;
+        let found = db.peek(&db.table.shard_map.key(&name))?;
         Some(((number, name), of_value(db.value(found), 1, 0)))
     };
     keys.filter_map(digest).collect()
@@ -80,7 +80,7 @@ fn write(keyspace: &Keyspace, rng: &mut Rng) {
     } else {
         LARGE_SETS + rng.below(2 * KEYS - LARGE_SETS)
     });
-    let key = db.shard_map.key(&name);
+    let key = db.table.shard_map.key(&name);
     match (rng.below(7), db.peek(&key)) {
         (0 | 1, Some(found)) => db.remove(key.hashed, found),
         (2, Some(found)) => _ = db.overwrite(&key, found, &vec![b'x'; name.len()], 0),
@@ -141,7 +141,7 @@ fn a_slot_is_saved_as_it_was_at_its_first_step() {
         assert!(decode(&mut records) == expected, "seed {seed}");
         assert!(contents(&keyspace) != expected);
         assert!(
-            keyspace.lock(0).dbs().all(|(_, db)| db.observers.is_none()),
+            keyspace.lock(0).dbs().all(|(_, db)| db.observers.get().is_none()),
             "writes cost no more than before"
         );
     }
@@ -173,7 +173,9 @@ fn a_flush_interrupts_an_open_slot() {
     drop(keyspace.lock(0).take_db(0));
     assert_eq!(walk.step(NOW_MS, |_| true, &mut records), Err(WalkInterrupted));
     drop(walk);
-    assert!(keyspace.open_slot().is_none() && keyspace.lock(0).dbs().all(|(_, db)| db.observers.is_none()));
+    assert!(
+        keyspace.open_slot().is_none() && keyspace.lock(0).dbs().all(|(_, db)| db.observers.get().is_none())
+    );
 }
 
 /// A keyspace of a cluster node, and the shard of its database 3.
@@ -197,10 +199,10 @@ fn a_busy_database_is_saved_at_one_moment_in_bounded_memory() {
     for number in 0..3 * KEYS {
         set_string(db, &job(number + KEYS), b"");
         let name = job(number);
-        let key = db.shard_map.key(&name);
+        let key = db.table.shard_map.key(&name);
         db.remove(key.hashed, db.peek(&key).expect("a job"));
     }
-    assert!(db.with_open_slot(|_, open| open.handled.len() as u64 <= KEYS).expect("an open slot"));
+    assert!(db.observers.open_slot_mut().expect("an open slot").handled.len() as u64 <= KEYS);
     drop(guard);
     while walk.step(NOW_MS, |_| true, &mut records).expect("no interruption") != WalkStep::Done {}
     let expected: BTreeSet<_> = (0..KEYS).map(|number| (3, job(number))).collect();

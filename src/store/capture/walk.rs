@@ -71,6 +71,7 @@ impl<'a> SnapshotWalk<'a> {
         let progress = if self.open_dbs != 0 {
             self.continue_slot(&mut shard, out)?
         } else if keyspace.is_reserved(shard.number()) {
+            // The script has made only some of its writes. An open slot may go on, because it keeps its old state.
             return Ok(WalkStep::Reserved);
         } else if is_wanted(slot) {
             self.begin_slot(&mut shard, shard_map.slot_in_shard(slot), now_ms, out)
@@ -93,18 +94,22 @@ impl<'a> SnapshotWalk<'a> {
         now_ms: u64,
         out: &mut RecordBuffer,
     ) -> SlotProgress {
-        let used: Vec<usize> =
-            shard.dbs().filter(|(_, db)| db.index.slot_len(slot) > 0).map(|(number, _)| number).collect();
+        let used: Vec<usize> = shard
+            .dbs()
+            .filter(|(_, db)| db.table.index.slot_len(slot) > 0)
+            .map(|(number, _)| number)
+            .collect();
         let mut progress = SlotProgress::Done;
         for &number in &used {
             let db = shard.db(number);
             let mut open = OpenSlot::new(slot, self.dialect, now_ms, db.used_bytes());
             if number == used[0] {
                 out.select(number);
-                progress = db.capture_step(&mut open, out);
+                progress = open.step(&db.table, out);
             }
+            // All databases are opened under this one hold of the lock, so the slot has the same moment in each.
             if number != used[0] || progress != SlotProgress::Done {
-                db.set_open_slot(Some(open));
+                db.observers_mut().set_open_slot(Some(open));
                 self.open_dbs |= 1 << number;
             }
         }
@@ -119,13 +124,13 @@ impl<'a> SnapshotWalk<'a> {
         let number = self.open_dbs.trailing_zeros() as usize;
         let db = shard.db(number);
         out.select(number);
-        let progress = db.with_open_slot(|db, open| {
-            let progress = (!open.is_broken).then(|| db.capture_step(open, out));
-            progress.filter(|_| !open.is_broken)
-        });
-        let progress = progress.flatten().ok_or(WalkInterrupted)?;
+        let open = db.observers.open_slot_mut().filter(|open| !open.is_broken).ok_or(WalkInterrupted)?;
+        let progress = open.step(&db.table, out);
+        if open.is_broken {
+            return Err(WalkInterrupted);
+        }
         if progress == SlotProgress::Done {
-            db.set_open_slot(None);
+            db.observers_mut().set_open_slot(None);
             self.open_dbs &= !(1 << number);
         }
         Ok(progress)
@@ -134,10 +139,13 @@ impl<'a> SnapshotWalk<'a> {
 
 impl Drop for SnapshotWalk<'_> {
     fn drop(&mut self) {
-        let Some(slot) = Slot::new(self.next_slot).filter(|_| self.open_dbs != 0) else { return };
+        if self.open_dbs == 0 {
+            return;
+        }
+        let Some(slot) = Slot::new(self.next_slot) else { return };
         let mut shard = self.keyspace.lock(self.keyspace.shard_map().shard_of(slot));
         for db in shard.dbs_mut() {
-            db.set_open_slot(None);
+            db.observers_mut().set_open_slot(None);
         }
         self.keyspace.set_open_slot(None);
     }
@@ -151,7 +159,7 @@ pub fn find_field_ttl_keys(keyspace: &Keyspace) -> FieldTtlKeys {
         for (_, db) in keyspace.lock(shard).dbs() {
             found.add_all(
                 db.hashes_with_field_ttl(),
-                db.field_expiry.handles().map(|handle| db.key_of(handle)),
+                db.field_expiry.index.handles().map(|handle| db.table.key(handle)),
             );
         }
     }

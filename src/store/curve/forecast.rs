@@ -134,8 +134,10 @@ impl Forecast {
 
     /// The keys with a lower hash are in the sample of some simulation.
     pub fn hash_bound(&self) -> u64 {
-        let bound = self.simulations.iter().map(Simulation::hash_bound).max();
-        bound.filter(|_| self.setup.obstacle().is_none()).unwrap_or(0)
+        if self.setup.obstacle().is_some() {
+            return 0;
+        }
+        self.simulations.iter().map(Simulation::hash_bound).max().unwrap_or(0)
     }
 
     pub fn bytes(&self) -> usize {

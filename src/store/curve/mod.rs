@@ -47,7 +47,7 @@ impl SampledKey {
             bytes: db.entry_bytes(found) + QUEUE_BYTES,
             expires_at_ms,
             ttl_seconds: u16::try_from(ttl_seconds).unwrap_or(u16::MAX),
-            is_evictable: db.is_handle_evictable(db.handle(found)),
+            is_evictable: db.eviction.is_evictable(&db.table, &db.observers, db.handle(found)),
         }
     }
 }

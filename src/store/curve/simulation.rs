@@ -77,7 +77,9 @@ impl Simulation {
     pub fn set_room(&mut self, bytes: f64) {
         self.room_bytes = bytes;
         // A node that has only copies, as one that joins, has no room. Its evictions say nothing about the size of keys.
-        self.when_full.take_if(|(_, room_bytes)| bytes > 2.0 * *room_bytes);
+        if self.when_full.is_some_and(|(_, room_bytes)| bytes > 2.0 * room_bytes) {
+            self.when_full = None;
+        }
     }
 
     /// The number of keys that fit into about the present room; `None` if it has not been full.

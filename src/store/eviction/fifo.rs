@@ -93,6 +93,7 @@ impl FifoSegment {
             if self.handles.capacity() > kept + kept / 4 {
                 self.handles.shrink_to(kept + kept / 16);
             }
+            // Pruning cannot remove duplicates. Without this allowance, each further removal would prune again.
             self.duplicates = kept.saturating_sub(self.live);
         }
     }
@@ -171,6 +172,8 @@ impl Fifo {
         let cell = arena.cell_mut(handle);
         let queue = self.queue;
         let segment_id = entry::segment_id(cell);
+        debug_assert_eq!(entry::queue(cell), queue);
+        // This makes the handle in the segment stale, without a search for it.
         entry::set_queue(cell, Queue::None);
         self.entries -= 1;
         self.edit_segment(segment_id, |segment| {
@@ -183,6 +186,7 @@ impl Fifo {
                 segment.prune_if_stale(arena, |cell| belongs_to(cell, queue, segment_id));
             }
         });
+        // The youngest segment stays although it is empty, because the next entry goes there.
         if segment_id != self.youngest && self.segments[segment_id as usize].live == 0 {
             self.remove_segment(segment_id);
         }

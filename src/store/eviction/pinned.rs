@@ -8,28 +8,18 @@
 //! room for pinned keys of its own. Only commands check the share: a replica evicts for whatever its primary has accepted.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 
-use crate::db::Db;
-use crate::entry::{self, Queue};
+use super::state::PinnedTotal;
 use crate::keyspace::Keyspace;
-use crate::memory::arena::Handle;
 use crate::shard::Shard;
-use larder_base::rules::lookup::{RuleSet, RuleTable};
+use larder_base::rules::lookup::RuleSet;
 
 /// The share of `maxmemory` for pinned keys. With half, a node that has used it up still has room for the copies of
 /// another such node.
 pub const PINNED_PERCENT_MAX: u64 = 50;
 /// Largest difference between a shard's pinned bytes and its share of the total.
 const UNPUBLISHED_BYTES_MAX: i64 = 1024;
-
-/// The pinned keys of all shards.
-#[derive(Debug, Default)]
-pub(crate) struct PinnedTotal {
-    /// Whether a rule has `EVICT no`.
-    has_rule: AtomicBool,
-    bytes: AtomicI64,
-}
 
 impl Keyspace {
     /// Replaces the rules of every database. Calls must not overlap, and the caller holds no lock.
@@ -71,52 +61,18 @@ impl Shard {
     /// Gives the database at an index of `dbs` the rules for its number.
     pub(crate) fn pass_rules(&mut self, index: usize) {
         if let (Some(rules), Some(db)) = (&self.rules, &mut self.dbs[index]) {
-            db.set_rules(rules.of_db(self.first_db + index));
+            db.eviction.set_rules(rules.of_db(self.first_db + index));
         }
     }
 
     /// Corrects the total by the change of this shard's pinned bytes, unless that is small.
     #[inline(never)]
     pub(crate) fn publish_pinned_bytes(&mut self, total: &PinnedTotal) {
-        let bytes = self.dbs().map(|(_, db)| db.queues.pinned_bytes()).sum::<usize>() as i64;
+        let bytes = self.dbs().map(|(_, db)| db.eviction.queues.pinned_bytes()).sum::<usize>() as i64;
         let change = bytes - self.published_pinned_bytes.unwrap_or(0);
         if change.abs() >= UNPUBLISHED_BYTES_MAX || change != 0 && bytes == 0 {
             total.bytes.fetch_add(change, Ordering::Relaxed);
             self.published_pinned_bytes = Some(bytes);
-        }
-    }
-}
-
-impl Db {
-    fn set_rules(&mut self, rules: &Arc<RuleTable>) {
-        let pinned_before = self.pins_any;
-        self.pins_any = rules.pins_any();
-        self.rules = Some(Arc::clone(rules));
-        if pinned_before || self.pins_any {
-            self.queue_rebuild_block = Some(0);
-        }
-    }
-
-    /// Whether an entry has the rule `EVICT no`.
-    #[inline]
-    pub(crate) fn is_pinned(&self, handle: Handle) -> bool {
-        self.pins_any && self.has_pinning_rule(handle)
-    }
-
-    #[inline(never)]
-    fn has_pinning_rule(&self, handle: Handle) -> bool {
-        let rule = self.rules.as_ref().and_then(|rules| rules.find(self.key_of(handle)));
-        rule.is_some_and(|rule| rule.options.is_pinned)
-    }
-
-    /// Counts the eviction of an entry for its rule, if no command has accessed the entry. It has left `queue`.
-    pub(super) fn count_if_unread(&self, handle: Handle, queue: Queue) {
-        let Some(rules) = &self.rules else { return };
-        if queue == Queue::Small
-            && entry::frequency(self.arena.cell(handle)) == 0
-            && let Some(rule) = rules.find(self.key_of(handle))
-        {
-            rule.stats.unread_evictions.increment();
         }
     }
 }
@@ -128,6 +84,7 @@ mod tests {
     use crate::db::{ExpiryUpdate, NewString};
     use crate::eviction::policy::Policy;
     use crate::eviction::s3fifo::EvictionSlice;
+    use crate::eviction::victims::Evictor;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
     use larder_base::rules::definition::parse_lines;
@@ -166,7 +123,7 @@ mod tests {
             slice.evicted == 0 && !slice.is_exhausted()
         });
         assert!(has_ended);
-        while shard.db(db).rebuild_queues_slice() {}
+        while Evictor::new(shard.db(db)).rebuild_queues_slice() {}
         shard.db(db).validate();
         shard.db(db).entries()
     }

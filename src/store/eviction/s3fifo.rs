@@ -9,7 +9,7 @@
 //! An entry costs 5.1 to 6.5 bytes for its queue position (`fifo`), half a byte for queue and frequency, and 2.3
 //! bytes of ghosts once entries were evicted. Each shard has its own queues. That costs at most 0.3 % more misses,
 //! or 1 to 3 % in shards of fewer than a hundred entries. `tests/bench/policy.rs` compares this code with the
-//! simulation behind these figures. `rounds` keeps the queues of all shards in step.
+//! simulation behind these figures. `keyspace/rounds.rs` keeps the queues of all shards in step.
 
 use super::decisions::{Candidate, Decisions, MAIN, SMALL};
 use super::fifo::Fifo;
@@ -27,18 +27,18 @@ const PINNED_INDEX_BYTES: usize = 12;
 #[derive(Debug)]
 pub struct EvictionSlice {
     /// Entries examined and kept.
-    pub(super) examined: usize,
+    pub(crate) examined: usize,
     pub evicted: usize,
     /// Bytes that the next eviction frees, as far as one batch of victims goes. With 0 it has one victim.
     pub(crate) wanted_bytes: usize,
     /// The only queue to evict from; `None` leaves the choice to the share of the small queue.
-    pub(super) queue: Option<usize>,
+    pub(crate) queue: Option<usize>,
     /// Bytes of entries that the slice may still examine in each queue.
-    pub(super) quota_bytes: [i64; 2],
+    pub(crate) quota_bytes: [i64; 2],
     /// `volatile-ttl` evicts no entry that expires later than this Unix time.
-    pub(super) deadline_ms: u64,
+    pub(crate) deadline_ms: u64,
     /// Whether an exhausted slice rather evicts nothing than an entry that was accessed.
-    pub(super) spares_accessed: bool,
+    pub(crate) spares_accessed: bool,
     /// The bound that has ended the slice.
     pub(crate) stop: Option<Stop>,
 }
@@ -138,12 +138,12 @@ impl S3Fifo {
     }
 
     /// Bytes of the entries in the small and in the main queue.
-    pub(super) fn queued_bytes(&self) -> [usize; 2] {
+    pub(crate) fn queued_bytes(&self) -> [usize; 2] {
         [self.small.bytes, self.main.bytes]
     }
 
     /// Bytes by which the small queue exceeds its target share; negative if it is below.
-    pub(super) fn small_surplus_bytes(&self) -> f64 {
+    pub(crate) fn small_surplus_bytes(&self) -> f64 {
         self.decisions.small_surplus_bytes(self.queued_bytes())
     }
 
@@ -175,6 +175,7 @@ impl S3Fifo {
     /// Follows an entry that moved to another cell with its header, and whose size may have changed.
     pub fn relocated(&mut self, arena: &Arena, to: Handle, bytes_before: usize, bytes: usize) {
         let Some(queue) = self.queue_mut(entry::queue(arena.cell(to))) else {
+            // No queue has a handle of the entry, but it may count as pinned.
             return self.resized(arena, to, bytes_before, bytes);
         };
         queue.bytes = queue.bytes + bytes - bytes_before;
@@ -212,17 +213,23 @@ impl S3Fifo {
             };
             let index = if from_small { SMALL } else { MAIN };
             let queue = if from_small { &mut self.small } else { &mut self.main };
+            // An empty queue must not report a spent quota: the search would return to it in the next round.
             if slice.quota_bytes[index] <= 0 && queue.fifo.entries() > 0 {
                 slice.stop = Some(Stop::Quota(index));
                 return None;
             }
             let handle = queue.fifo.oldest(arena)?;
             let bytes = footprint(arena, handle);
+            // A kept entry counts, too. So a shard of hot keys spends its quota without losing any.
             slice.quota_bytes[index] -= bytes as i64;
             let frequency = entry::frequency(arena.cell(handle));
             let candidate = Candidate { is_in_small: from_small, frequency, bytes };
             let kept = self.decisions.kept_frequency(candidate, mean);
-            let Some(kept) = kept.filter(|_| slice.count_examined()) else { return Some(handle) };
+            let Some(kept) = kept else { return Some(handle) };
+            // The slice has no victim yet and may examine no more entries, so this one goes although it was accessed.
+            if !slice.count_examined() {
+                return Some(handle);
+            }
             self.remove(arena, handle, bytes);
             entry::set_frequency(arena.cell_mut(handle), kept);
             self.push(arena, Queue::Main, handle, bytes);
@@ -236,6 +243,8 @@ impl S3Fifo {
 
     /// Appends an entry that is in no queue.
     pub fn push(&mut self, arena: &mut Arena, queue: Queue, handle: Handle, bytes: usize) {
+        debug_assert_eq!(entry::queue(arena.cell(handle)), Queue::None, "an entry is in one queue at most");
+        // Pinned entries are never examined, so they need no order, and only their bytes are counted.
         if queue == Queue::Pinned {
             self.pinned_bytes += bytes + PINNED_INDEX_BYTES;
             entry::set_queue(arena.cell_mut(handle), queue);

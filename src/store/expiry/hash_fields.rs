@@ -1,36 +1,23 @@
-//! Expiration of hash fields (HEXPIRE): an index of hashes by their next field expiration, and bounded removal.
+//! Expiration of hash fields (HEXPIRE): an index of hashes by their next field expiration.
 //!
-//! Code that stores, edits, moves or removes an entry must update this index: [`Db::next_field_expiry_ms`] before
-//! the change, [`Db::reindex_fields`] after it. For entries that are no hashes, this costs one look at the entry's
+//! Code that stores, edits, moves or removes an entry must update this index: [`next_field_expiry_ms`] before
+//! the change, [`FieldExpiry::update`] after it. For entries that are no hashes, this costs one look at the entry's
 //! kind.
 
-use crate::collections::{EditOutcome, KeyOutcome};
-use crate::db::Db;
 use crate::entry::{self, EntryKind};
-use crate::expiry::{ExpiryIndex, Selection};
-use crate::memory::arena::{Arena, Handle};
+use crate::expiry::index::ExpiryIndex;
+use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
-use crate::observe::events::KeyEvent;
-use crate::value::hash::{Hash, HashRef};
+use crate::table::EntryTable;
+use crate::value::hash::Hash;
 use crate::value::{Collection, PackedEncoding, Value};
-
-/// Hashes that one slice visits at most.
-const HASHES_PER_SLICE: usize = 16;
-
-/// Result of one step of the search for a hash with expired fields.
-enum Search {
-    Found(Handle),
-    /// The step has found none, but the next one may.
-    Continues,
-    Ended,
-}
 
 /// When the first field of an entry's hash expires, in Unix ms; `None` if no field does.
 #[inline(always)]
-fn next_field_expiry_ms(arena: &Arena, objects: &ObjectTable, handle: Handle) -> Option<u64> {
-    let cell = arena.cell(handle);
+pub(crate) fn next_field_expiry_ms(table: &EntryTable, handle: Handle) -> Option<u64> {
+    let cell = table.arena.cell(handle);
     // Each write of a string comes here, and should not pay for a call.
-    if entry::kind(cell) == EntryKind::Inline { None } else { next_field_expiry_in(cell, objects) }
+    if entry::kind(cell) == EntryKind::Inline { None } else { next_field_expiry_in(cell, &table.objects) }
 }
 
 fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
@@ -38,9 +25,10 @@ fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
         EntryKind::Inline => None,
         EntryKind::Packed => {
             let (encoding, bytes) = entry::packed(cell);
-            (encoding == PackedEncoding::HashWithTtl)
-                .then(|| Hash::packed_reference(encoding, bytes))
-                .and_then(HashRef::next_expiry_ms)
+            if encoding != PackedEncoding::HashWithTtl {
+                return None;
+            }
+            Hash::packed_reference(encoding, bytes).next_expiry_ms()
         }
         EntryKind::Object => match &objects.get(entry::object_number(cell))?.value {
             Value::Hash(hash) => hash.as_ref().next_expiry_ms(),
@@ -49,146 +37,63 @@ fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
     }
 }
 
-impl Db {
-    /// When the first field of an entry's hash expires, in Unix ms; `None` if no field does.
-    #[inline]
-    pub(crate) fn next_field_expiry_ms(&self, handle: Handle) -> Option<u64> {
-        next_field_expiry_ms(&self.arena, &self.objects, handle)
-    }
+/// The hashes with an expiring field in one database of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct FieldExpiry {
+    pub(crate) index: ExpiryIndex,
+}
 
-    /// Number of hashes with an expiring field.
-    pub fn hashes_with_field_ttl(&self) -> usize {
-        self.field_expiry.entries()
-    }
-
-    /// Updates the index for an entry that was stored, edited or moved. `old_ms` is what
-    /// [`Db::next_field_expiry_ms`] returned for `old` before the change.
+impl FieldExpiry {
+    /// Follows an entry that was stored, edited or moved. `old_ms` is what [`next_field_expiry_ms`] returned for `old`
+    /// before the change. Returns whether the index has changed.
     #[inline]
-    pub(crate) fn reindex_fields(&mut self, old: Handle, old_ms: Option<u64>, new: Handle) {
-        let new_ms = self.next_field_expiry_ms(new);
-        if (old_ms, new_ms) != (None, None) && (old, old_ms) != (new, new_ms) {
-            self.move_in_field_index(old, old_ms, new, new_ms);
+    pub(crate) fn update(
+        &mut self,
+        table: &EntryTable,
+        old: Handle,
+        old_ms: Option<u64>,
+        new: Handle,
+    ) -> bool {
+        let new_ms = next_field_expiry_ms(table, new);
+        let has_moved = (old_ms, new_ms) != (None, None) && (old, old_ms) != (new, new_ms);
+        if has_moved {
+            self.reschedule(table, old, old_ms, new, new_ms);
         }
+        has_moved
     }
 
     #[cold]
-    fn move_in_field_index(&mut self, old: Handle, old_ms: Option<u64>, new: Handle, new_ms: Option<u64>) {
-        self.has_changed = true;
-        self.unindex_fields(old, old_ms);
-        let Self { arena, objects, field_expiry, .. } = self;
+    fn reschedule(
+        &mut self,
+        table: &EntryTable,
+        old: Handle,
+        old_ms: Option<u64>,
+        new: Handle,
+        new_ms: Option<u64>,
+    ) {
+        if let Some(old_ms) = old_ms {
+            self.index.remove(old_ms, old);
+        }
         if let Some(new_ms) = new_ms {
-            field_expiry
-                .insert(new_ms, new, |handle| next_field_expiry_ms(arena, objects, handle).unwrap_or(0));
+            self.index.insert(new_ms, new, |handle| next_field_expiry_ms(table, handle).unwrap_or(0));
         }
     }
 
-    /// Removes an entry from the index. `expires_at_ms` is the result of [`Db::next_field_expiry_ms`].
+    /// Forgets an entry that is about to lose its value.
     #[inline]
-    pub(crate) fn unindex_fields(&mut self, handle: Handle, expires_at_ms: Option<u64>) {
-        if let Some(expires_at_ms) = expires_at_ms {
-            self.has_changed = true;
-            self.field_expiry.remove(expires_at_ms, handle);
+    pub(crate) fn remove(&mut self, table: &EntryTable, handle: Handle) {
+        if let Some(expires_at_ms) = next_field_expiry_ms(table, handle) {
+            self.index.remove(expires_at_ms, handle);
         }
     }
 
-    /// Removes about `max` expired fields at most, and keys whose last field expired. Returns whether more remain.
-    pub fn expire_fields(&mut self, now_ms: u64, max: usize) -> bool {
-        self.expire_found_fields(now_ms, max, |db| {
-            let expiry_of = |handle| db.next_field_expiry_ms(handle).unwrap_or(0);
-            db.field_expiry.first_expired(now_ms, expiry_of).map_or(Search::Ended, Search::Found)
-        })
-    }
-
-    /// As [`Db::expire_fields`], but keeps fields in followed slots until `delay_ms` after their expiration.
-    pub(crate) fn expire_fields_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
-        self.expire_fields(now_ms.saturating_sub(delay_ms), max)
-            || self.expire_found_fields(now_ms, max, |db| db.search_own_hash(now_ms))
-    }
-
-    /// Looks for a hash with an expired field outside the followed slots, in one set of the index.
-    fn search_own_hash(&mut self, now_ms: u64) -> Search {
-        let is_own = |&handle: &Handle| {
-            self.next_field_expiry_ms(handle).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
-                && !self.is_handle_followed(handle)
-        };
-        let Selection { bound, next, .. } = self.field_expiry.selection(now_ms);
-        if let Some(handle) = self.field_expiry.sets.get(&bound).and_then(|set| set.iter().find(is_own)) {
-            return Search::Found(handle);
-        }
-        let Some(next) = next else { return Search::Ended };
-        self.field_expiry.selected_from = next;
-        Search::Continues
-    }
-
-    fn expire_found_fields(&mut self, now_ms: u64, max: usize, search: impl Fn(&mut Self) -> Search) -> bool {
-        let mut left = max;
-        for _ in 0..HASHES_PER_SLICE {
-            let handle = match search(self) {
-                Search::Found(handle) => handle,
-                Search::Continues => return true,
-                Search::Ended => return false,
-            };
-            let removed = self.expire_fields_of(handle, now_ms, left);
-            left = left.saturating_sub(removed);
-            // Without room for the edited entry, the next slice tries again.
-            if removed == 0 {
-                return false;
-            }
-            if left == 0 {
-                break;
-            }
-        }
-        true
-    }
-
-    fn expire_fields_of(&mut self, handle: Handle, now_ms: u64, max: usize) -> usize {
-        let key: Box<[u8]> = self.key_of(handle).into();
-        let key = self.shard_map.key(&key);
-        let Some(found) = self.peek(&key) else { return 0 };
-        let (clock, frequency) = {
-            let cell = self.arena.cell(handle);
-            (entry::access_clock(cell), entry::frequency(cell))
-        };
-        let edited = self.edit_value::<Hash, _>(&key, Some(found), now_ms, |hash| {
-            let removed = hash.expire_fields(now_ms, max);
-            EditOutcome::changed_if(removed > 0, removed)
-        });
-        let Ok((removed, outcome)) = edited else { return 0 };
-        // Expiry is no access, so the previous access statistics are restored.
-        if let Some(found) = self.peek(&key) {
-            let cell = self.arena.cell_mut(self.handle(found));
-            entry::touch(cell, clock);
-            entry::set_frequency(cell, frequency);
-        }
-        // In a hidden slot, the slot's owner counts and publishes them.
-        if !self.is_hidden(key.hashed.slot) {
-            self.removals.expired_fields += removed as u64;
-            self.record_event(KeyEvent::FieldsExpired, key.bytes);
-            if outcome == KeyOutcome::Removed {
-                self.record_event(KeyEvent::LastFieldExpired, key.bytes);
-            }
-        }
-        removed
-    }
-
+    /// Checks the index against the used cells; for tests.
     #[cfg(test)]
-    pub(crate) fn validate_fields(&self, handles: impl Iterator<Item = Handle>) {
-        self.field_expiry
-            .validate(|handle| self.next_field_expiry_ms(handle).expect("a field with an expiration"));
-        let with_ttl = handles.filter(|&handle| self.next_field_expiry_ms(handle).is_some()).count();
-        assert_eq!(with_ttl, self.field_expiry.entries());
-    }
-}
-
-impl ExpiryIndex {
-    /// All entries.
-    pub(crate) fn handles(&self) -> impl Iterator<Item = Handle> {
-        self.sets.values().flat_map(|set| set.iter())
-    }
-
-    /// An entry that expired by `now_ms`, from the first non-empty set.
-    fn first_expired(&self, now_ms: u64, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
-        self.first_set(now_ms)?.find(|&handle| expiry_of(handle) <= now_ms)
+    pub(crate) fn validate(&self, table: &EntryTable, handles: impl Iterator<Item = Handle>) {
+        self.index
+            .validate(|handle| next_field_expiry_ms(table, handle).expect("a field with an expiration"));
+        let with_ttl = handles.filter(|&handle| next_field_expiry_ms(table, handle).is_some()).count();
+        assert_eq!(with_ttl, self.index.entries());
     }
 }
 
@@ -196,11 +101,14 @@ impl ExpiryIndex {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::collections::EditOutcome;
+    use crate::db::collections::EditOutcome;
     use crate::db::{Db, ExpiryUpdate};
     use crate::eviction::policy::Policy;
+    use crate::expiry::active::ActiveExpiry;
     use crate::key::ShardMap;
+    use crate::memory::defrag::Defragmenter;
     use crate::observe::events::KeyEvent;
+    use crate::transfer::slots::SlotRole;
     use crate::value::hash::{FieldExpiryUpdate, Hash};
     use crate::value::{Thresholds, ValueRef};
     use larder_base::rng::Rng;
@@ -210,7 +118,7 @@ mod tests {
     type Model = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, u64>>;
 
     fn edit<R>(db: &mut Db, name: &[u8], now_ms: u64, run: impl FnOnce(&mut Hash) -> R) -> R {
-        let shard_map = db.shard_map.clone();
+        let shard_map = db.table.shard_map.clone();
         let key = shard_map.key(name);
         let found = db.find(&key, now_ms);
         db.edit_value::<Hash, _>(&key, found, now_ms, |hash| EditOutcome::changed(run(hash))).expect("room").0
@@ -218,7 +126,7 @@ mod tests {
 
     fn compare(db: &Db, model: &Model, now_ms: u64) {
         db.validate();
-        let shard_map = db.shard_map.clone();
+        let shard_map = db.table.shard_map.clone();
         let alive = |fields: &BTreeMap<Vec<u8>, u64>| {
             fields.values().filter(|&&expires_at_ms| expires_at_ms > now_ms).count()
         };
@@ -233,7 +141,7 @@ mod tests {
     }
 
     fn step(db: &mut Db, model: &mut Model, rng: &mut Rng, now_ms: u64) {
-        let shard_map = db.shard_map.clone();
+        let shard_map = db.table.shard_map.clone();
         let name = match rng.below(60) {
             number @ 0..10 => format!("{{long}}{number}{}", "x".repeat(300)).into_bytes(),
             number => format!("key:{number}").into_bytes(),
@@ -294,7 +202,7 @@ mod tests {
                 }
             }
             _ => {
-                db.defrag_slice(true);
+                Defragmenter::new(db).defrag_slice(true);
             }
         }
         for fields in model.values_mut() {
@@ -313,14 +221,14 @@ mod tests {
                 now_ms += rng.below(10);
                 step(&mut db, &mut model, &mut rng, now_ms);
                 if at % 50 == 0 {
-                    db.expire_fields(now_ms, 1 + rng.below(30) as usize);
+                    ActiveExpiry::new(&mut db).expire_fields(now_ms, 1 + rng.below(30) as usize);
                 }
                 if at % 100 == 0 {
                     compare(&db, &model, now_ms);
                 }
                 db.garbage.clear();
             }
-            while db.expire_fields(u64::MAX - 1, 100) {
+            while ActiveExpiry::new(&mut db).expire_fields(u64::MAX - 1, 100) {
                 db.garbage.clear();
             }
             db.validate();
@@ -335,7 +243,7 @@ mod tests {
     #[test]
     fn field_expiry_raises_events() {
         let mut db = Db::new(ShardMap::seeded(0, 1), Policy::NoEviction, START_MS);
-        db.set_events_enabled(true);
+        db.observers_mut().set_events_enabled(true);
         for (name, field, expiry) in [
             (&b"stays"[..], &b"a"[..], FieldExpiryUpdate::Clear),
             (b"stays", b"b", FieldExpiryUpdate::At(START_MS + 1)),
@@ -347,10 +255,10 @@ mod tests {
                 hash.set(field, b"v", expiry, &Thresholds::default(), START_MS)
             });
         }
-        db.take_events();
-        db.hide_slot(db.shard_map.key(b"hidden").hashed.slot);
-        assert!(!db.expire_fields(START_MS + 2, 100));
-        let events = db.take_events();
+        db.observers.take_events();
+        SlotRole::new(db, db.table.shard_map.key(b"hidden").hashed.slot).hide();
+        assert!(!ActiveExpiry::new(&mut db).expire_fields(START_MS + 2, 100));
+        let events = db.observers.take_events();
         let events: Vec<(KeyEvent, &[u8])> = events.iter().map(|(event, key)| (*event, &**key)).collect();
         assert_eq!(
             events,
@@ -365,7 +273,7 @@ mod tests {
     #[test]
     fn a_slice_removes_a_bounded_number_of_fields() {
         let mut db = Db::new(ShardMap::seeded(0, 1), Policy::NoEviction, START_MS);
-        let shard_map = db.shard_map.clone();
+        let shard_map = db.table.shard_map.clone();
         for name in 0..40 {
             let name = format!("key:{name}").into_bytes();
             edit(&mut db, &name, START_MS, |hash| {
@@ -380,12 +288,12 @@ mod tests {
             db.set_value(&key, Some(found), db.copy_value(found), ExpiryUpdate::Keep, START_MS)
                 .expect("room");
         }
-        assert!(!db.expire_fields(START_MS + 9, 100));
+        assert!(!ActiveExpiry::new(&mut db).expire_fields(START_MS + 9, 100));
         assert_eq!(db.entries(), 40);
-        assert!(db.expire_fields(START_MS + 10, 35));
+        assert!(ActiveExpiry::new(&mut db).expire_fields(START_MS + 10, 35));
         assert_eq!((db.entries(), db.removals.expired_fields), (37, 35));
         let mut slices = 0;
-        while db.expire_fields(START_MS + 10, 1000) {
+        while ActiveExpiry::new(&mut db).expire_fields(START_MS + 10, 1000) {
             slices += 1;
         }
         assert!(slices >= 2, "{slices}");

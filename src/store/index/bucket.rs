@@ -284,6 +284,7 @@ impl BucketView<'_> {
             let mut hits = cpu::matches(body.get(2 * base..)?.first_chunk()?, tag);
             while hits != 0 {
                 let at = base + hits.trailing_zeros() as usize;
+                // The comparison also covers spare tags and handles, which match by chance. Hits ascend, so none is left.
                 if at >= len {
                     return None;
                 }

@@ -1,9 +1,6 @@
 //! A sample of the entries, from which the number and the size of the keys with a prefix are estimated.
 
-use crate::db::{Db, Found};
-use crate::index::ScanPosition;
 use crate::keyspace::Keyspace;
-use crate::local_slot::LocalSlot;
 use larder_base::rng::Rng;
 
 /// Size of a sample, which takes about 2 ms.
@@ -30,7 +27,8 @@ impl Keyspace {
         let stride = entries.div_ceil(SAMPLED_ENTRIES).max(1);
         for shard in 0..self.shards() {
             for (number, db) in self.lock(shard).dbs() {
-                db.sample_entries(stride, rng, |found| {
+                for handle in db.sampler().sample(stride, SAMPLED_ENTRIES, rng) {
+                    let found = db.found(handle);
                     visit(SampledEntry {
                         db: number,
                         key: db.key(found),
@@ -38,33 +36,9 @@ impl Keyspace {
                         has_ttl: db.expires_at_ms(found).is_some(),
                         weight: stride as u64,
                     });
-                });
+                }
             }
         }
         stride == 1
-    }
-}
-
-impl Db {
-    /// Visits one in `stride` entries. Each slot contributes in proportion to its entries, because the
-    /// keys of one hash tag may be most of the database.
-    fn sample_entries(&self, stride: usize, rng: &mut Rng, mut visit: impl FnMut(Found)) {
-        let mut passed = rng.below(stride as u64) as usize;
-        let mut handles = Vec::new();
-        let mut from = LocalSlot::FIRST;
-        while let Some(slot) = self.next_visible_slot(from) {
-            from = slot.next();
-            passed += self.index.slot_len(slot);
-            if stride == 1 {
-                self.index.scan(slot, ScanPosition::default(), SAMPLED_ENTRIES, &mut handles);
-            } else {
-                handles.extend((0..passed / stride).filter_map(|_| self.index.sample(slot, rng.next_u64())));
-            }
-            passed %= stride;
-        }
-        self.prefetch_keys(&handles);
-        for (_, found) in handles.into_iter().filter_map(|handle| self.find_by_handle(handle)) {
-            visit(found);
-        }
     }
 }

@@ -13,7 +13,7 @@
 //! with a hundred million about ten, and never more than a bucket.
 
 use crate::index::bucket::Bucket;
-use crate::index::{DEPTH_MAX, Index, SlotDirectory};
+use crate::index::hash_index::{Branch, DEPTH_MAX, Index, SlotDirectory};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, Handle};
 
@@ -88,11 +88,12 @@ impl Index {
     /// `None` at the slot's end. Unlike a [`ScanPosition`], a hash tells for each key whether a walk has passed it.
     pub fn scan_whole_bucket(&self, slot: LocalSlot, hash: u64, found: &mut Vec<Handle>) -> Option<u64> {
         let table = self.table(slot);
-        let (bucket, depth) = table.directory().map_or((table.bucket, 0), |number| {
+        let mut branch = Branch { bucket: table.bucket, depth: 0 };
+        if let Some(number) = table.directory() {
             let directory = &self.directories[number];
-            let branch = &directory.branches[directory.map[directory.at(hash)] as usize];
-            (branch.bucket, branch.depth)
-        });
+            branch = directory.branches[directory.branch(hash) as usize];
+        }
+        let Branch { bucket, depth } = branch;
         found.extend(bucket.entries(&self.arena).map(|(_, handle)| handle));
         (hash | u64::MAX >> depth).checked_add(1)
     }
@@ -132,7 +133,7 @@ fn scan_directory(
     let mut hash = if from.depth == 0 { 0 } else { u64::from(from.prefix) << (64 - from.depth) };
     let mut from = Some(from);
     loop {
-        let branch = &directory.branches[directory.map[directory.at(hash)] as usize];
+        let branch = &directory.branches[directory.branch(hash) as usize];
         // If the branch was merged since, the scan has not covered its other half below this tag.
         let tag = from.take().filter(|from| branch.depth >= from.depth).map_or(0, |from| from.tag);
         let prefix = if branch.depth == 0 { 0 } else { (hash >> (64 - branch.depth)) as u32 };

@@ -8,8 +8,6 @@
 //!
 //! Prefetching never waits. It takes one shared lock for all steps of a key, and skips a shard that a writer holds.
 
-use smallvec::SmallVec;
-
 use crate::db::{Db, Found};
 use crate::entry::{self, EntryKind};
 use crate::index::KeyHash;
@@ -23,12 +21,6 @@ use larder_base::slot::Slot;
 
 /// Keys in a batch, about as many as the cache lines that a core can load at once.
 pub const PREFETCHED_KEYS_MAX: usize = 16;
-/// Leading bytes of an entry that are prefetched; the processor's own prefetcher continues with longer ones.
-const ENTRY_PREFETCH_BYTES: usize = 256;
-/// Entries that are removed together. More would not stay in the cache between the steps.
-pub(crate) const REMOVALS_MAX: usize = 64;
-/// Prefetched bytes of such an entry: header, expiration and most keys.
-const REMOVED_PREFETCH_BYTES: usize = 64;
 /// Most steps from an object to the data that a command reads: those of a member of a large set.
 const VALUE_STEPS_MAX: usize = 5;
 
@@ -148,8 +140,10 @@ pub fn prefetch_entries(targets: &mut [PrefetchTarget], parts: &BatchParts<'_>) 
     let mut buckets = [BucketView::default(); PREFETCHED_KEYS_MAX];
     for ((target, part), bucket) in targets.iter().zip(parts).zip(&mut buckets) {
         if let Some(db) = part {
-            *bucket = db.index.prefetch(target.hashed);
-            db.prefetch_log(target.hashed.slot);
+            *bucket = db.table.index.prefetch(target.hashed);
+            if let Some(log) = db.observers.log() {
+                log.prefetch(target.hashed.slot);
+            }
         }
     }
     for ((target, part), bucket) in targets.iter_mut().zip(parts).zip(&buckets) {
@@ -157,7 +151,7 @@ pub fn prefetch_entries(targets: &mut [PrefetchTarget], parts: &BatchParts<'_>) 
         if let Some(db) = part
             && let Some((_, handle)) = bucket.find(target.hashed.tag(), |_| true)
         {
-            db.prefetch_entry_bytes(handle, ENTRY_PREFETCH_BYTES);
+            db.table.prefetch_entry(handle);
             target.entry = handle;
         }
     }
@@ -168,14 +162,18 @@ fn prefetch_values(targets: &[PrefetchTarget], parts: &BatchParts<'_>, depth: Pr
     let held = || targets.iter().zip(parts).filter_map(|(target, part)| Some((target, (*part)?)));
     let mut has_more = false;
     for (target, db) in held() {
-        has_more |= db.prefetch_object(target.entry);
+        if let Some(number) = probable_object(db, target) {
+            db.table.objects.prefetch(number);
+            has_more = true;
+        }
     }
     for step in 0..VALUE_STEPS_MAX {
         if !std::mem::take(&mut has_more) {
             break;
         }
         for (target, db) in held() {
-            has_more |= match (db.object_at(target.entry), depth) {
+            let object = probable_object(db, target).and_then(|number| db.table.objects.get(number));
+            has_more |= match (object.map(|object| &object.value), depth) {
                 (Some(Value::List(list)), PrefetchDepth::ListEnds) => list.prefetch_ends(step),
                 (Some(Value::Set(set)), PrefetchDepth::Member) => set.prefetch(target.member_hash, step),
                 _ => false,
@@ -184,33 +182,9 @@ fn prefetch_values(targets: &[PrefetchTarget], parts: &BatchParts<'_>, depth: Pr
     }
 }
 
-impl Db {
-    /// Prefetches what the removal of up to [`REMOVALS_MAX`] entries reads, and returns the hashes of their keys. The
-    /// steps are the entries, the path to their index buckets, the tags there, and the handles.
-    #[inline]
-    pub(crate) fn prepare_removals(
-        &self,
-        handles: impl Iterator<Item = Handle> + Clone,
-    ) -> SmallVec<[KeyHash; REMOVALS_MAX]> {
-        for handle in handles.clone() {
-            self.prefetch_entry_bytes(handle, REMOVED_PREFETCH_BYTES);
-        }
-        let hashes: SmallVec<[KeyHash; REMOVALS_MAX]> = handles.map(|handle| self.key_hash(handle)).collect();
-        self.index.prefetch_removals(&hashes);
-        hashes
-    }
-
-    /// Prefetches the place of an entry's object in its table; false if the entry has no object.
-    #[inline]
-    fn prefetch_object(&self, handle: Handle) -> bool {
-        let cell = self.arena.peek(handle).filter(|cell| entry::kind(cell) == EntryKind::Object);
-        cell.inspect(|cell| self.objects.prefetch(entry::object_number(cell))).is_some()
-    }
-
-    /// The value of an entry's object; `None` if the entry has no object.
-    #[inline]
-    fn object_at(&self, handle: Handle) -> Option<&Value> {
-        let cell = self.arena.peek(handle).filter(|cell| entry::kind(cell) == EntryKind::Object)?;
-        self.objects.get(entry::object_number(cell)).map(|object| &object.value)
-    }
+/// The number of the object of a target's probable entry; `None` if there is no such entry, or it has no object.
+#[inline]
+fn probable_object(db: &Db, target: &PrefetchTarget) -> Option<u32> {
+    let cell = db.table.arena.peek(target.entry).filter(|cell| entry::kind(cell) == EntryKind::Object)?;
+    Some(entry::object_number(cell))
 }

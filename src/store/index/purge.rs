@@ -6,8 +6,10 @@
 use crate::attributes::CacheTag;
 use crate::db::Db;
 use crate::index::KeyHash;
+use crate::index::cache_tags::TagLink;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
+use crate::observe::change::Cause;
 use larder_base::glob;
 
 /// A step ends with the bucket in which it has examined this many entries. If it removes them all, that takes about
@@ -15,8 +17,6 @@ use larder_base::glob;
 const ENTRIES_PER_STEP: usize = 128;
 /// Keys with a tag that a step removes. They lie far apart, so each takes longer.
 const TAGGED_PER_STEP: usize = 32;
-/// Prefetched bytes of an entry: header, expiration and most keys.
-const KEY_PREFETCH_BYTES: usize = 64;
 
 /// The keys that a purge removes.
 #[derive(Debug)]
@@ -48,18 +48,17 @@ pub struct PurgeVisitor<S, R> {
     pub on_removed: R,
 }
 
-impl Db {
+impl PurgeTarget {
     /// Stops the fills that began before a purge. Call it before the first step: a fill is then either refused, or
     /// early enough to be removed.
-    pub fn revoke_purged_fills(&mut self, target: &PurgeTarget) {
-        match target {
-            PurgeTarget::Prefix(prefix) => self.revoke_fill_leases(|key| key.starts_with(prefix)),
-            PurgeTarget::Pattern(pattern) => {
-                self.revoke_fill_leases(|key| glob::matches(pattern, key, false))
-            }
-            PurgeTarget::Tags(tags) => {
+    pub fn revoke_fills(&self, db: &mut Db) {
+        let mut leases = db.fill_leases();
+        match self {
+            Self::Prefix(prefix) => leases.revoke(|key| key.starts_with(prefix)),
+            Self::Pattern(pattern) => leases.revoke(|key| glob::matches(pattern, key, false)),
+            Self::Tags(tags) => {
                 for tag in tags {
-                    self.revoke_tagged_fills(tag);
+                    leases.revoke_tagged(tag);
                 }
             }
         }
@@ -67,23 +66,22 @@ impl Db {
 
     /// Runs one step of a purge. Returns the next position, or `None` at the end.
     pub fn purge_step(
-        &mut self,
-        target: &PurgeTarget,
+        &self,
+        db: &mut Db,
         from: PurgeCursor,
         now_ms: u64,
         visitor: PurgeVisitor<impl Fn(LocalSlot) -> bool, impl FnMut(&[u8])>,
     ) -> Option<PurgeCursor> {
         let from = PurgeCursor { has_begun: true, ..from };
-        match target {
-            PurgeTarget::Prefix(prefix) => {
-                self.purge_matching(|key| key.starts_with(prefix), from, now_ms, visitor)
-            }
-            PurgeTarget::Pattern(pattern) => {
-                self.purge_matching(|key| glob::matches(pattern, key, false), from, now_ms, visitor)
-            }
-            PurgeTarget::Tags(tags) => {
-                let slot = CacheTag::new(tags.get(from.tag)?)
-                    .and_then(|tag| self.purge_tag(tag, from.slot, TAGGED_PER_STEP, now_ms, visitor));
+        let mut step = PurgeStep { db, now_ms, visitor };
+        match self {
+            Self::Prefix(prefix) => step.purge_matching(|key| key.starts_with(prefix), from),
+            Self::Pattern(pattern) => step.purge_matching(|key| glob::matches(pattern, key, false), from),
+            Self::Tags(tags) => {
+                let slot = match CacheTag::new(tags.get(from.tag)?) {
+                    Some(tag) => step.purge_tag(tag, from.slot, TAGGED_PER_STEP),
+                    None => None,
+                };
                 let next = match slot {
                     Some(slot) => PurgeCursor { slot, ..from },
                     None => PurgeCursor { tag: from.tag + 1, slot: LocalSlot::FIRST, ..from },
@@ -92,66 +90,81 @@ impl Db {
             }
         }
     }
+}
 
+/// One step of a purge in one database.
+pub(crate) struct PurgeStep<'a, S, R> {
+    pub(crate) db: &'a mut Db,
+    pub(crate) now_ms: u64,
+    pub(crate) visitor: PurgeVisitor<S, R>,
+}
+
+impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
     fn purge_matching(
         &mut self,
         matches: impl Fn(&[u8]) -> bool,
         mut next: PurgeCursor,
-        now_ms: u64,
-        mut visitor: PurgeVisitor<impl Fn(LocalSlot) -> bool, impl FnMut(&[u8])>,
     ) -> Option<PurgeCursor> {
         let mut examined = 0;
         while examined < ENTRIES_PER_STEP {
-            let slot = self.index.next_occupied(next.slot)?;
+            let slot = self.db.table.index.next_occupied(next.slot)?;
             let hash = if slot == next.slot { next.hash } else { 0 };
             next = PurgeCursor { slot: slot.next(), hash: 0, ..next };
-            if !(visitor.enter_slot)(slot) {
+            if !(self.visitor.enter_slot)(slot) {
                 examined += 1;
                 continue;
             }
-            let mut handles = std::mem::take(&mut self.handle_buffer);
+            let mut handles = std::mem::take(&mut self.db.handle_buffer);
             handles.clear();
-            if let Some(hash) = self.index.scan_whole_bucket(slot, hash, &mut handles) {
+            if let Some(hash) = self.db.table.index.scan_whole_bucket(slot, hash, &mut handles) {
                 next = PurgeCursor { slot, hash, ..next };
             }
             // A bucket may be empty.
             examined += handles.len().max(1);
-            self.prefetch_keys(&handles);
+            self.db.table.prefetch_keys(&handles);
             for &handle in &handles {
-                if matches(self.key_of(handle)) {
-                    self.purge_entry(slot, handle, now_ms, &mut visitor.on_removed);
+                if matches(self.db.table.key(handle)) {
+                    self.purge_entry(slot, handle);
                 }
             }
-            self.handle_buffer = handles;
+            self.db.handle_buffer = handles;
         }
         Some(next)
     }
 
-    /// Prefetches the keys of entries, so that their cache misses overlap.
-    pub(super) fn prefetch_keys(&self, handles: &[Handle]) {
-        for &handle in handles {
-            self.prefetch_entry_bytes(handle, KEY_PREFETCH_BYTES);
+    /// Removes about `max` entries with a tag, also stale ones, from the visible slots that the visitor enters.
+    /// It begins at the slot `from`, and returns the slot for the next call, or `None` at the end.
+    pub(crate) fn purge_tag(&mut self, tag: CacheTag<'_>, from: LocalSlot, max: usize) -> Option<LocalSlot> {
+        let mut next = TagLink::start(&self.db.table.shard_map, tag, from);
+        let mut examined = 0;
+        let mut has_removed = false;
+        // The next call starts at the beginning of a slot, because defragmentation changes handles. So this one must
+        // not end among the links of another tag with the same hash, unless it has made progress.
+        while examined < max || (!has_removed && next.slot == from) {
+            examined += 1;
+            let link = self.db.attribute_index.next_link(next)?;
+            if !(self.visitor.enter_slot)(link.slot) || self.db.observers.is_hidden(link.slot) {
+                next = link.behind_slot();
+                continue;
+            }
+            next = link.behind();
+            if self.db.table.attributes(link.handle).tags().any(|own| own == tag) {
+                self.purge_entry(link.slot, link.handle);
+                has_removed = true;
+            }
         }
+        Some(next.slot)
     }
 
     /// Removes an entry as DEL does. A stale one is removed too, and so is an expired one, because a replica's clock
     /// may be late.
-    fn purge_entry(
-        &mut self,
-        slot: LocalSlot,
-        handle: Handle,
-        now_ms: u64,
-        on_removed: &mut impl FnMut(&[u8]),
-    ) {
-        let key = self.key_of(handle);
-        let hashed = KeyHash { slot, hash: self.shard_map.hash(key) };
-        if self.index.find(hashed, |other| other == handle).is_none() {
-            return;
+    fn purge_entry(&mut self, slot: LocalSlot, handle: Handle) {
+        let table = &self.db.table;
+        let key = table.key(handle);
+        let hashed = KeyHash { slot, hash: table.shard_map.hash(key) };
+        if table.is_fresh(handle, self.now_ms) {
+            (self.visitor.on_removed)(key);
         }
-        let found = self.found(handle);
-        if self.is_fresh(found, now_ms) {
-            on_removed(key);
-        }
-        self.remove(hashed, found);
+        self.db.remove_entry(hashed, handle, Cause::Write);
     }
 }

@@ -1,16 +1,14 @@
-//! Iteration over a database in a stable order and in bounded steps, for SCAN, KEYS and slot listings.
+//! Iteration over a database in a stable order and in bounded steps, for SCAN, KEYS and slot listings, and random keys.
 //!
 //! The order (slot, then [position](crate::index::position)) depends on the key alone. An entry that exists
 //! throughout a scan is therefore visited, perhaps twice, whatever grows, shrinks, splits or merges. Hidden slots
 //! are skipped. Scans never remove entries, not even expired ones.
 
-use std::iter::successors;
-
-use crate::attributes::Freshness;
-use crate::db::{Db, Found};
 use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
+use crate::observe::registry::ObserverRegistry;
+use crate::table::EntryTable;
 use crate::value::ValueType;
 use larder_base::rng::Rng;
 
@@ -24,7 +22,16 @@ pub struct ScanCursor {
     pub position: ScanPosition,
 }
 
-impl Db {
+/// Iterates over the visible keys of a database.
+#[derive(Debug)]
+pub struct KeyScanner<'a> {
+    pub(crate) table: &'a EntryTable,
+    pub(crate) observers: &'a ObserverRegistry,
+    /// A buffer for reuse.
+    pub(crate) handles: &'a mut Vec<Handle>,
+}
+
+impl KeyScanner<'_> {
     /// Visits about `count` entries from `from` on, without expired ones and those of other types than `wanted`.
     /// Returns the next position (`None` at the end) and the number of examined entries.
     pub fn scan(
@@ -47,7 +54,7 @@ impl Db {
         (next, seen)
     }
 
-    /// Like [`Db::scan`], but visits only the slot of `from`. If it has no visible entries, it visits none and
+    /// Like [`Self::scan`], but visits only the slot of `from`. If it has no visible entries, it visits none and
     /// returns the next slot that has.
     pub fn scan_slot(
         &mut self,
@@ -57,85 +64,75 @@ impl Db {
         wanted: Option<ValueType>,
         mut visit: impl FnMut(&[u8]),
     ) -> (Option<ScanCursor>, usize) {
-        let Some(slot) = self.next_visible_slot(from.slot) else { return (None, 0) };
+        let Some(slot) = self.observers.next_visible_slot(&self.table.index, from.slot) else {
+            return (None, 0);
+        };
         if slot != from.slot {
             return (Some(ScanCursor { slot, position: ScanPosition::default() }), 0);
         }
-        let mut handles = std::mem::take(&mut self.handle_buffer);
+        let handles = &mut *self.handles;
         handles.clear();
-        let next = match self.index.scan(slot, from.position, count, &mut handles) {
+        let next = match self.table.index.scan(slot, from.position, count, handles) {
             Some(position) => ScanCursor { slot, position },
             None => ScanCursor { slot: slot.next(), position: ScanPosition::default() },
         };
-        self.prefetch_keys(&handles);
-        for &handle in &handles {
-            if self.freshness(handle, now_ms) == Freshness::Fresh
-                && wanted.is_none_or(|wanted| self.type_at(handle) == wanted)
+        self.table.prefetch_keys(handles);
+        for &handle in handles.iter() {
+            if self.table.is_fresh(handle, now_ms)
+                && wanted.is_none_or(|wanted| self.table.value_type(handle) == wanted)
             {
-                visit(self.key_of(handle));
+                visit(self.table.key(handle));
             }
         }
-        let seen = handles.len();
-        self.handle_buffer = handles;
-        (Some(next), seen)
+        (Some(next), handles.len())
     }
+}
 
-    /// A random entry of the visible slots, roughly uniform. It may have expired.
-    pub fn random_entry(&self, rng: &mut Rng) -> Option<Found> {
-        let handle = self.random_handle(rng, |slot| !self.is_hidden(slot))?;
-        Some(self.find_by_handle(handle)?.1)
-    }
+/// Draws from the visible keys of a database at random.
+#[derive(Clone, Copy, Debug)]
+pub struct KeySampler<'a> {
+    pub(crate) table: &'a EntryTable,
+    pub(crate) observers: &'a ObserverRegistry,
+}
 
-    /// Samples a few slots in proportion to their entries, then one entry of the chosen slot. Only slots that
-    /// `is_eligible` accepts count.
-    pub(crate) fn random_handle(
-        &self,
-        rng: &mut Rng,
-        is_eligible: impl Fn(LocalSlot) -> bool,
-    ) -> Option<Handle> {
-        const SLOTS_TRIED: usize = 8;
-        let mut chosen = None;
-        let mut seen = 0;
-        for _ in 0..SLOTS_TRIED {
-            let slot = self.random_slot(rng, &is_eligible)?;
-            let entries = self.index.slot_len(slot) as u64;
-            seen += entries;
-            if rng.below(seen) < entries {
-                chosen = Some(slot);
-            }
-        }
-        self.index.sample(chosen?, rng.next_u64())
-    }
-
-    /// A random slot with entries, uniform if not only few slots are eligible. In a cluster, a node owns ranges of
-    /// slots, so the next slot after a random number would often be the first of a range.
-    fn random_slot(&self, rng: &mut Rng, is_eligible: &impl Fn(LocalSlot) -> bool) -> Option<LocalSlot> {
-        const DRAWS: usize = 64;
-        let slots = self.shard_map.slots_per_shard() as u64;
-        let mut drawn = LocalSlot::FIRST;
-        for _ in 0..DRAWS {
-            drawn = LocalSlot::from_index(rng.below(slots) as usize);
-            if self.index.slot_len(drawn) > 0 && is_eligible(drawn) {
-                return Some(drawn);
-            }
-        }
-        let next = |slot| self.index.next_occupied(slot);
-        let from = |slot| successors(next(slot), |&slot| next(slot.next())).find(|&slot| is_eligible(slot));
-        from(drawn).or_else(|| from(LocalSlot::FIRST))
+impl<'a> KeySampler<'a> {
+    /// A random entry, roughly uniform. It may have expired.
+    fn random_entry(self, rng: &mut Rng) -> Option<Handle> {
+        self.table.random_handle(rng, |slot| !self.observers.is_hidden(slot))
     }
 
     /// The expiration of a random entry, roughly uniform over all entries; `None` if it has none.
-    pub fn random_expires_at_ms(&self, rng: &mut Rng) -> Option<u64> {
-        self.expires_at_ms(self.random_entry(rng)?)
+    pub fn random_expires_at_ms(self, rng: &mut Rng) -> Option<u64> {
+        self.table.expires_at_ms(self.random_entry(rng)?)
     }
 
     /// A random key that has not expired, roughly uniform. `None` if the database is empty or only expired entries
     /// were drawn.
-    pub fn random_key(&self, rng: &mut Rng, now_ms: u64) -> Option<&[u8]> {
-        (0..RANDOM_TRIES).find_map(|_| {
-            let found = self.random_entry(rng)?;
-            self.is_fresh(found, now_ms).then(|| self.key(found))
-        })
+    pub fn random_key(self, rng: &mut Rng, now_ms: u64) -> Option<&'a [u8]> {
+        let mut drawn = (0..RANDOM_TRIES).filter_map(|_| self.random_entry(rng));
+        Some(self.table.key(drawn.find(|&handle| self.table.is_fresh(handle, now_ms))?))
+    }
+
+    /// Draws one in `stride` entries, or with a stride of 1 up to `slot_max` of each slot. Each slot contributes in
+    /// proportion to its entries, because the keys of one hash tag may be most of the database.
+    pub(super) fn sample(self, stride: usize, slot_max: usize, rng: &mut Rng) -> Vec<Handle> {
+        let mut passed = rng.below(stride as u64) as usize;
+        let mut handles = Vec::new();
+        let mut from = LocalSlot::FIRST;
+        while let Some(slot) = self.observers.next_visible_slot(&self.table.index, from) {
+            from = slot.next();
+            passed += self.table.index.slot_len(slot);
+            if stride == 1 {
+                self.table.index.scan(slot, ScanPosition::default(), slot_max, &mut handles);
+            } else {
+                handles.extend(
+                    (0..passed / stride).filter_map(|_| self.table.index.sample(slot, rng.next_u64())),
+                );
+            }
+            passed %= stride;
+        }
+        self.table.prefetch_keys(&handles);
+        handles
     }
 }
 
@@ -165,7 +162,8 @@ mod tests {
         let mut rng = Rng::seeded(2);
         let mut drawn = HashMap::new();
         for _ in 0..DRAWS {
-            let slot = shard_map.key(db.random_key(&mut rng, 0).expect("there are keys")).hashed.slot;
+            let slot =
+                shard_map.key(db.sampler().random_key(&mut rng, 0).expect("there are keys")).hashed.slot;
             *drawn.entry(slot).or_insert(0) += 1;
         }
         let most = drawn.values().max().copied().unwrap_or(DRAWS);

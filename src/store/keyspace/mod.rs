@@ -11,8 +11,10 @@
 //! therefore entirely available to entries.
 //!
 //! - [`guard`]: the exclusive and the shared lock of a shard
+//! - `rounds`: the choice of the shard to evict from
 
 pub mod guard;
+pub(crate) mod rounds;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
@@ -21,15 +23,16 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use self::guard::{ShardGuard, SharedGuard};
+use self::rounds::{Rounds, VictimSearch};
 use super::db::Db;
 use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use super::shard_set::{AtomicShardSet, ShardSet};
 use crate::curve::Curve;
-use crate::eviction::pinned::PinnedTotal;
 use crate::eviction::policy::Policy;
-use crate::eviction::rounds::{Rounds, VictimSearch};
-use crate::expiry::active::EXPIRED_PER_SLICE;
+use crate::eviction::state::PinnedTotal;
+use crate::eviction::victims::Evictor;
+use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
 use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::memory::role_state::Roles;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
@@ -353,7 +356,7 @@ impl Keyspace {
             let mut shard = self.lock(number);
             shard.policy = policy;
             for db in shard.dbs_mut() {
-                db.set_policy(policy);
+                db.eviction.set_policy(policy);
             }
         }
     }
@@ -534,16 +537,18 @@ impl Keyspace {
         let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);
         let rebuilds_queues = is_tight || !self.roles.is_table_changing(now_ms);
         for db in guard.dbs_mut() {
-            if db.follows_any() {
+            if db.observers.follows_any() {
                 let delay_ms = self.roles.note_copies(shard);
-                removals |= expire && db.expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);
-                removals |= expire && db.expire_fields_by_role(now_ms, delay_ms, FIELDS_PER_SLICE);
+                removals |=
+                    expire && ActiveExpiry::new(db).expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);
+                removals |=
+                    expire && ActiveExpiry::new(db).expire_fields_by_role(now_ms, delay_ms, FIELDS_PER_SLICE);
             } else if expire {
-                removals |= db.expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
-                removals |= db.expire_fields(now_ms, FIELDS_PER_SLICE);
+                removals |= ActiveExpiry::new(db).expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
+                removals |= ActiveExpiry::new(db).expire_fields(now_ms, FIELDS_PER_SLICE);
             }
-            housekeeping |= db.forget_fill_leases_slice(now_ms);
-            housekeeping |= rebuilds_queues && db.rebuild_queues_slice();
+            housekeeping |= db.fill_leases().forget_slice(now_ms);
+            housekeeping |= rebuilds_queues && Evictor::new(db).rebuild_queues_slice();
         }
         // During mass removals, most entries that defragmentation would move are about to be removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();

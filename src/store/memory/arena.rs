@@ -272,12 +272,15 @@ impl Arena {
     /// Allocates a cell for `bytes`, with undefined contents. The caller must set the first byte to a non-zero
     /// value.
     pub fn allocate(&mut self, bytes: usize) -> Result<Handle, ArenaFull> {
+        debug_assert!(bytes <= CELL_BYTES_MAX, "a larger value is an object");
         let number = match self.block_for(bytes) {
             Some(number) => number,
             None => self.add_block(self.class_to_fill(bytes))?,
         };
         let block = &mut self.blocks[number as usize];
         let cell_bytes = block.cell_bytes as usize;
+        debug_assert!(!block.is_full() && bytes <= cell_bytes);
+        // A freed cell is resident already, while the next untouched one may take a new page.
         let cell = if block.has_freed_cell() {
             let cell = block.free;
             let at = cell as usize * cell_bytes;
@@ -287,6 +290,7 @@ impl Arena {
             let cell = block.bump;
             let before = block.touched_bytes();
             block.bump += 1;
+            // The whole block was reserved at its start, so this moves no cell.
             block.data.resize(block.bump as usize * cell_bytes, 0);
             self.touched_bytes += block.touched_bytes() - before;
             cell
@@ -310,6 +314,7 @@ impl Arena {
         let step = (bytes.next_power_of_two() / 2 / COARSE_STEPS).max(1);
         let coarse = class_of(bytes.next_multiple_of(step));
         let held = |class: usize| self.classes.get(class).map_or(0, |class| class.bytes);
+        // The coarse class counts, too, because a size lives there until it is common.
         let common = held(own).max(held(coarse)) >= COMMON_BYTES.min(self.touched_bytes / COMMON_SHARE);
         if common { own } else { coarse }
     }
@@ -338,6 +343,7 @@ impl Arena {
         let was_full = block.is_full();
         let at = handle.cell() * cell_bytes;
         let [low, high] = block.free.to_le_bytes();
+        debug_assert_ne!(block.data[at], 0, "the cell is free already");
         block.data[at] = 0;
         block.data[at + 1] = low;
         block.data[at + 2] = high;
@@ -348,6 +354,7 @@ impl Arena {
         let empty = block.live == 0;
         let listed = block.partial_index != NOT_PARTIAL;
         let class = block.class as usize;
+        // A block that is neither full nor listed is retired. Its free cells must not count, because no entry may use them.
         if was_full {
             self.enter_partial(number);
         } else if listed {
@@ -437,10 +444,12 @@ impl Arena {
         let live = block.live as usize;
         // Half of the touched memory is free, so new blocks, which are small, would suffice.
         let sparse = live * 2 < block.bump as usize;
+        // The block is still being filled, and its untouched cells take no memory.
         if !sparse && block.bump < block.cells {
             return false;
         }
         let free = self.classes.get(class).map_or(0, |class| class.free);
+        // `free` includes the free cells of this block. So the other blocks then have room for all of its entries.
         if free >= block.cells as usize || (sparse && block.touched_bytes() > 2 * BLOCK_BYTES_MIN) {
             return true;
         }
@@ -463,6 +472,7 @@ impl Arena {
     /// Returns a retired block to use if it was not emptied.
     pub fn unretire(&mut self, block: usize) {
         let own = &self.blocks[block];
+        // The block may have been released, and its number may belong to a new block by now.
         if own.is_allocated() && own.partial_index == NOT_PARTIAL && !own.is_full() {
             self.enter_partial(block as u32);
         }
@@ -500,6 +510,7 @@ impl Arena {
         let least = (CELLS_MIN * cell_bytes).next_multiple_of(BLOCK_BYTES_MIN);
         let held = self.classes.get(class).map_or(0, |class| class.bytes);
         let share = (held / CLASS_SHARE).min(LARGE_BLOCK_BYTES.max(held / LARGE_BLOCK_SHARE));
+        // A handle has only `CELL_BITS` for the number of a cell.
         let most = BLOCK_BYTES.min(cell_bytes << CELL_BITS);
         let block_bytes =
             block_bytes_for(cell_bytes, (1 << share.max(1).ilog2()).clamp(least, most.max(least)));

@@ -7,7 +7,7 @@
 //!
 //! Beyond that, the largest databases have *outgrown* the node. A write to such a database evicts in that database alone,
 //! or fails if the policy finds no victim there. Otherwise all shards take part in eviction alike
-//! ([`crate::eviction::rounds`]).
+//! (`keyspace/rounds.rs`).
 //!
 //! A database that grows fast can displace all keys that a node may evict, before the primaries of its copies have made
 //! room. The node then *overdraws* its limit for a while, and does not refuse writes. It overdraws most for the copy of a

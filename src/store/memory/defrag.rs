@@ -1,59 +1,76 @@
 //! Defragmentation of a database: moves entries and index buckets out of sparse blocks, in bounded slices.
 
 use crate::db::Db;
-use crate::entry;
+use crate::entry::{self, Queue};
+use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::memory::arena::Handle;
 
-impl Db {
+/// Defragments a database.
+pub(crate) struct Defragmenter<'a> {
+    db: &'a mut Db,
+}
+
+impl<'a> Defragmenter<'a> {
+    pub(crate) fn new(db: &'a mut Db) -> Self {
+        Self { db }
+    }
+
     /// Moves a bounded number of entries or index buckets out of a sparse block, whose memory is then released or
     /// serves another size class. Entries are included only if `entries` is true. Returns whether there was
     /// anything worth moving. Both kinds take turns, so neither waits for the end of the other.
-    pub fn defrag_slice(&mut self, entries: bool) -> bool {
-        self.defrag_index_next = !self.defrag_index_next;
-        let index = self.index.is_sparse();
-        let worthwhile = (index && self.defrag_index_next && self.index.defrag_slice())
+    pub(crate) fn defrag_slice(&mut self, entries: bool) -> bool {
+        self.db.defrag_index_next = !self.db.defrag_index_next;
+        let index = self.db.table.index.is_sparse();
+        let worthwhile = (index && self.db.defrag_index_next && self.db.table.index.defrag_slice())
             || (entries && self.defrag_entries())
-            || (index && !self.defrag_index_next && self.index.defrag_slice());
-        self.has_changed |= worthwhile;
+            || (index && !self.db.defrag_index_next && self.db.table.index.defrag_slice());
+        self.db.has_changed |= worthwhile;
         worthwhile
     }
 
     fn defrag_entries(&mut self) -> bool {
-        let mut moves = std::mem::take(&mut self.handle_buffer);
-        let worthwhile = self.defrag.next_moves(&mut self.arena, &mut moves);
-        let moved_all = moves.iter().all(|&handle| self.relocate(handle));
-        self.defrag.finish_slice(&mut self.arena, moved_all);
-        self.handle_buffer = moves;
+        let mut moves = std::mem::take(&mut self.db.handle_buffer);
+        let worthwhile = self.db.defrag.next_moves(&mut self.db.table.arena, &mut moves);
+        let mut moved_all = true;
+        for &handle in &moves {
+            if !self.relocate(handle) {
+                moved_all = false;
+                break;
+            }
+        }
+        self.db.defrag.finish_slice(&mut self.db.table.arena, moved_all);
+        self.db.handle_buffer = moves;
         worthwhile
     }
 
     /// Moves an entry to another cell; false if no cell is free.
     fn relocate(&mut self, old: Handle) -> bool {
-        let hashed = self.key_hash(old);
-        let bytes = entry::size(self.arena.cell(old));
-        let length = entry::length(self.arena.cell(old));
-        let Ok(new) = self.arena.allocate(bytes) else { return false };
-        self.has_changed = true;
-        let footprint_before = self.footprint(old);
-        let fields_ms = self.next_field_expiry_ms(old);
-        let mut copied = std::mem::take(&mut self.scratch);
+        let db = &mut *self.db;
+        let hashed = db.table.key_hash(old);
+        let bytes = entry::size(db.table.arena.cell(old));
+        let length = entry::length(db.table.arena.cell(old));
+        let Ok(new) = db.table.arena.allocate(bytes) else { return false };
+        db.has_changed = true;
+        let footprint_before = db.table.footprint(old);
+        let fields_ms = next_field_expiry_ms(&db.table, old);
+        let mut copied = std::mem::take(&mut db.scratch);
         copied.clear();
-        copied.extend_from_slice(&self.arena.cell(old)[..bytes]);
-        let cell = self.arena.cell_mut(new);
+        copied.extend_from_slice(&db.table.arena.cell(old)[..bytes]);
+        let cell = db.table.arena.cell_mut(new);
         cell[..bytes].copy_from_slice(&copied);
         entry::set_length(cell, length);
-        self.scratch = copied;
-        let deadline_ms = self.deadline_ms(new);
-        self.reschedule_expiry(old, deadline_ms, new, deadline_ms);
-        self.unlink_attributes(hashed.slot, old);
-        self.link_attributes(hashed.slot, new);
-        self.reindex_fields(old, fields_ms, new);
-        self.index.replace(hashed, old, new);
-        let footprint = self.footprint(new);
-        self.queues.relocated(&self.arena, new, footprint_before, footprint);
+        db.scratch = copied;
+        let deadline_ms = db.table.deadline_ms(new);
+        db.reschedule_expiry(old, deadline_ms, new, deadline_ms);
+        db.attribute_index.unlink(&db.table, hashed.slot, old);
+        db.attribute_index.link(&db.table, hashed.slot, new);
+        db.field_expiry.update(&db.table, old, fields_ms, new);
+        db.table.index.replace(hashed, old, new);
+        let footprint = db.table.footprint(new);
+        db.eviction.queues.relocated(&db.table.arena, new, footprint_before, footprint);
         // A queue rebuild may already have passed the entry's new block.
-        self.update_queue_membership(new, footprint);
-        self.arena.free(old);
+        db.eviction.update_queue(&mut db.table, &db.observers, new, footprint, Queue::Small);
+        db.table.arena.free(old);
         true
     }
 }

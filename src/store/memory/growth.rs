@@ -30,7 +30,9 @@ impl Keyspace {
         // The heap of a script may grow after its writes, so the ceiling keeps a place for it.
         let heap_bytes = if is_script { buffer_bytes(self.limit_bytes()) - BUFFER_MIN_BYTES } else { 0 };
         let taken_bytes = self.counted_bytes() + heap_bytes;
+        // Under a small limit the ceiling is far above it, but a result larger than the limit could never stay.
         let free_bytes = self.ceiling_bytes().saturating_sub(taken_bytes).min(self.limit_bytes());
+        // The slight growth is granted even above the ceiling, and only once for a whole transaction or script.
         free_bytes.max(self.slight_bytes().saturating_sub(earlier_bytes as u64)) as usize
     }
 
@@ -38,6 +40,7 @@ impl Keyspace {
     #[inline]
     pub fn has_pinned_room(&self, bytes: usize, earlier_bytes: Option<usize>) -> bool {
         let is_slight = |earlier_bytes: usize| (earlier_bytes + bytes) as u64 <= self.slight_bytes();
+        // A single command can fail without harm. Only a transaction or script gets the slack, so that it can end.
         !self.exceeds_pinned_share(bytes)
             || earlier_bytes.is_some_and(is_slight)
                 && !self.exceeds_share(bytes as u64, self.limit_bytes() / PINNED_SLACK_SHARE)

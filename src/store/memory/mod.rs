@@ -6,7 +6,6 @@
 //! size_class     the general allocator's size classes
 //! defrag         moves entries out of sparse blocks
 //! sparse_blocks  selects these blocks
-//! usage          memory usage of a database
 //! stats          counters for memory and removals
 //! maxmemory      the limit, and the reserve below it
 //! growth         the bounds on the result of a write
@@ -17,7 +16,7 @@
 
 pub mod arena;
 mod databases;
-mod defrag;
+pub(super) mod defrag;
 pub mod growth;
 pub mod maxmemory;
 pub mod object;
@@ -26,4 +25,3 @@ pub mod roles;
 pub mod size_class;
 pub(super) mod sparse_blocks;
 pub mod stats;
-mod usage;

@@ -60,10 +60,13 @@ impl ObjectTable {
     /// Stores an object and returns its number.
     pub fn insert(&mut self, object: Object) -> u32 {
         self.bytes += object.heap_bytes();
-        let number = self.vacant.pop().unwrap_or_else(|| {
-            self.next_number += 1;
-            self.next_number - 1
-        });
+        let number = match self.vacant.pop() {
+            Some(number) => number,
+            None => {
+                self.next_number += 1;
+                self.next_number - 1
+            }
+        };
         let at = number as usize;
         if at / PAGE_OBJECTS == self.pages.len() {
             self.pages.push(Page::default());

@@ -24,7 +24,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::eviction::rounds::VictimSearch;
+use crate::keyspace::rounds::VictimSearch;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard_set::ShardSet;
 use crate::transfer::dirty_keys::MIGRATION_DB;
@@ -82,15 +82,16 @@ impl Keyspace {
         for number in 0..self.shards() {
             let shard = self.lock(number);
             for (_, db) in shard.dbs() {
-                all_entries += db.index.entries() as u64;
-                copied_entries += db.hidden_counts().0 as u64;
+                all_entries += db.table.index.entries() as u64;
+                copied_entries += db.observers.hidden_counts().0 as u64;
             }
-            match shard.existing_db(MIGRATION_DB).filter(|db| db.follows_any()) {
+            match shard.existing_db(MIGRATION_DB).filter(|db| db.observers.follows_any()) {
                 Some(db) if number < self.shard_map().hash_shards() => {
-                    let followed = db.followed_slots();
-                    copies.add(db.hidden_counts().0, followed);
-                    own.add(db.entries(), db.index.occupied_slots().saturating_sub(followed));
+                    let followed = db.observers.followed_slots();
+                    copies.add(db.observers.hidden_counts().0, followed);
+                    own.add(db.entries(), db.table.index.occupied_slots().saturating_sub(followed));
                 }
+                // A database is no sample of the keys, so its copy takes no part in the comparison.
                 Some(_) => {}
                 None => {
                     self.roles.shards_with_copies.take(ShardSet::of(number));
@@ -139,6 +140,7 @@ impl Keyspace {
         if self.roles.is_restoring.load(Ordering::Relaxed) {
             let limit_bytes = self.limit_bytes();
             let free_bytes = limit_bytes.saturating_sub(self.counted_bytes());
+            // The whole reserve would now evict the keys that have just been loaded.
             self.reserve_bytes(limit_bytes, self.reserved_bytes().min(free_bytes));
             self.roles.is_restoring.store(false, Ordering::Relaxed);
         }
@@ -150,16 +152,19 @@ impl Keyspace {
         let free_bytes = self.excess_bytes().saturating_neg();
         let fits = |bytes: u64, excess: i64| i128::from(bytes) <= i128::from(free_bytes) + i128::from(excess);
         let excess = self.excess_max() / 2;
+        // A copy that needs the excess is admitted only if all planned ones fit, too. The other half is for their changes.
         if fits(bytes, 0) || fits(bytes.max(planned_bytes), excess) {
             return true;
         }
         let refused_ms = self.roles.refused_ms.swap(now_ms, Ordering::Relaxed);
+        // Only refusals without a long pause show that the node stays too full.
         if now_ms.saturating_sub(refused_ms) > CROWDED_PAUSE_MS {
             self.roles.crowded_since_ms.store(now_ms, Ordering::Relaxed);
         }
         let crowded_ms = now_ms.saturating_sub(self.roles.crowded_since_ms.load(Ordering::Relaxed));
         let is_node_missing = self.roles.is_node_missing.load(Ordering::Relaxed);
         let max_ms = if is_node_missing { CROWDED_MAX_MS } else { CROWDED_COMPLETE_MAX_MS };
+        // Without eviction, no wait makes room for the copy.
         crowded_ms >= max_ms && self.evicts()
     }
 
@@ -167,6 +172,7 @@ impl Keyspace {
     /// of its primaries, at least ten times per second while there are any.
     pub fn pressure_bytes(&self) -> u64 {
         let has_own_keys = self.roles.has_own_keys.load(Ordering::Relaxed);
+        // After a rebalance, the node first uses the excess and then its own keys, so the primaries keep theirs.
         let can_evict_own = self.is_rebalanced() && has_own_keys;
         // Without victims of its own, a node can only ask the primaries of large databases to stop their growth.
         let is_displaced = !(has_own_keys && self.evicts()) && self.databases_exceed_share();
@@ -183,6 +189,7 @@ impl Keyspace {
             self.note_full_replica(bytes);
         }
         if !self.roles.spares_own.load(Ordering::Relaxed) {
+            // The replica's excess is caused by all its primaries, so one request takes only a small part of this node's keys.
             let most = self.counted_bytes().cast_signed() / TOLERATED_SHARE;
             let bytes = i64::try_from(bytes).map_or(most, |bytes| bytes.min(most));
             self.roles.pressure.fetch_max(bytes, Ordering::Relaxed);
@@ -192,6 +199,7 @@ impl Keyspace {
     /// The excess up to which clients' writes evict nothing.
     pub(crate) fn tolerated_bytes(&self) -> i64 {
         let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed) || self.is_rebalanced();
+        // Without eviction, nothing would take an excess back, so writes fail at the limit itself.
         if is_tolerant && self.evicts() { self.excess_max() } else { 0 }
     }
 
@@ -229,11 +237,12 @@ impl Keyspace {
 mod tests {
     use crate::capture::load::LoadedKey;
     use crate::capture::records::KeyMeta;
+    use crate::db::put::NewValue;
     use crate::db::{ExpiryUpdate, NewString};
     use crate::eviction::policy::Policy;
     use crate::key::ShardMap;
     use crate::keyspace::{Backlog, Keyspace};
-    use crate::put::NewValue;
+    use crate::transfer::slots::SlotRole;
     use larder_base::slot::slot_of;
 
     const NOW_MS: u64 = 1_800_000_000_000;
@@ -247,8 +256,8 @@ mod tests {
         let keyspace = Keyspace::new(ShardMap::seeded(0, 1), policy, LIMIT_BYTES, 1, NOW_MS);
         keyspace.set_expiry_delay_ms(DELAY_MS);
         for slot in keyspace.shard_map().local_slots().step_by(2) {
-            keyspace.lock(0).db(0).hide_slot(slot);
-            keyspace.lock(0).db(0).set_followed(slot, true);
+            SlotRole::new(keyspace.lock(0).db(0), slot).hide();
+            SlotRole::new(keyspace.lock(0).db(0), slot).set_followed(true);
         }
         keyspace.maintain(0, NOW_MS, false);
         keyspace
@@ -277,7 +286,7 @@ mod tests {
     fn entries(keyspace: &Keyspace) -> (usize, usize) {
         let mut shard = keyspace.lock(0);
         shard.db(0).validate();
-        (shard.db(0).entries(), shard.db(0).hidden_counts().0)
+        (shard.db(0).entries(), shard.db(0).observers.hidden_counts().0)
     }
 
     fn maintain(keyspace: &Keyspace, now_ms: u64) {
@@ -289,21 +298,21 @@ mod tests {
     fn expired_keys_stay_for_the_delay_and_are_not_shown() {
         let keyspace = replica(Policy::NoEviction);
         fill(&keyspace, 0..5000, |_, _| true, || false);
-        keyspace.lock(0).db(0).set_events_enabled(true);
+        keyspace.lock(0).db(0).observers_mut().set_events_enabled(true);
         let (own, copies) = entries(&keyspace);
         maintain(&keyspace, NOW_MS + 9);
         assert_eq!(entries(&keyspace), (own, copies));
         maintain(&keyspace, NOW_MS + 10);
         assert_eq!(entries(&keyspace), (0, copies), "the node's own keys expire in time");
         assert_eq!(keyspace.removals().expired, own as u64);
-        assert_eq!(keyspace.lock(0).db(0).take_events().len(), own);
+        assert_eq!(keyspace.lock(0).db(0).observers.take_events().len(), own);
         // The node becomes the primary of one slot.
         let name = (0..5000).map(|number: u64| number.to_string());
         let mut names = name
             .filter(|name| keyspace.shard_map().key(name.as_bytes()).hashed.slot.index().is_multiple_of(2));
         let name = names.next().expect("a followed key");
         let key = keyspace.shard_map().key(name.as_bytes());
-        keyspace.lock(0).db(0).show_slot(key.hashed.slot);
+        SlotRole::new(keyspace.lock(0).db(0), key.hashed.slot).show();
         assert!(keyspace.lock(0).db(0).peek(&key).is_some());
         assert!(keyspace.lock(0).db(0).find(&key, NOW_MS + 10).is_none());
         maintain(&keyspace, NOW_MS + 9 + DELAY_MS);

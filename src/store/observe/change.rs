@@ -33,7 +33,17 @@ pub enum Edit {
     Range(usize, usize),
 }
 
-/// A change of one key, for `Db::notify_change`.
+/// The reason for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A command, a record of another node, or a purge. The end of a hash field's TTL counts as such an edit, too.
+    Write,
+    /// The key's TTL or its stale window has ended.
+    Expiry,
+    Eviction,
+}
+
+/// A change of one key.
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
     pub slot: LocalSlot,
@@ -43,4 +53,5 @@ pub struct Change<'a> {
     /// The changed entry; `None` if it is being removed.
     pub entry: Option<Handle>,
     pub edit: Edit,
+    pub cause: Cause,
 }

@@ -13,14 +13,14 @@ impl Shard {
     fn set_events_enabled(&mut self, on: bool) {
         self.events_enabled = on;
         for db in self.dbs_mut() {
-            db.set_events_enabled(on);
+            db.observers_mut().set_events_enabled(on);
         }
     }
 
     /// Takes the recorded events with their database numbers.
     pub fn take_events(&mut self) -> Vec<ShardEvent> {
         let events_of = |(number, db): (usize, &mut Option<Box<Db>>)| {
-            let events = db.as_mut().map_or_else(Vec::new, |db| db.take_events());
+            let events = db.as_mut().map_or_else(Vec::new, |db| db.observers.take_events());
             events.into_iter().map(move |(kind, key)| ShardEvent { db: number, kind, key })
         };
         (self.first_db..).zip(&mut self.dbs).flat_map(events_of).collect()
@@ -30,7 +30,7 @@ impl Shard {
     pub(crate) fn trim_events(&mut self) -> bool {
         let mut has_events = false;
         for db in self.dbs.iter_mut().flatten() {
-            has_events |= db.trim_events();
+            has_events |= db.observers.trim_events();
         }
         has_events
     }
@@ -40,7 +40,7 @@ impl Shard {
         if self.modified_keys_enabled != on {
             self.modified_keys_enabled = on;
             for db in self.dbs_mut() {
-                db.set_modified_keys_enabled(on);
+                db.observers_mut().set_modified_keys_enabled(on);
             }
         }
     }
@@ -53,7 +53,7 @@ impl Shard {
             let number = touched.trailing_zeros() as usize;
             touched &= touched - 1;
             if let Some(Some(db)) = self.dbs.get_mut(number) {
-                db.take_modified_keys(into);
+                db.observers.take_modified_keys(into);
             }
         }
     }

@@ -50,12 +50,11 @@ impl ModifiedKeys {
         if self.overflowed {
             return;
         }
-        let length = u32::try_from(key.len()).ok().filter(|length| *length < 1 << 31);
-        let Some(length) =
-            length.filter(|_| self.bytes.len() + HEAD_BYTES + key.len() <= MODIFIED_KEYS_MAX_BYTES)
-        else {
+        if self.bytes.len() + HEAD_BYTES + key.len() > MODIFIED_KEYS_MAX_BYTES {
             return self.overflow();
-        };
+        }
+        const { assert!(MODIFIED_KEYS_MAX_BYTES < 1 << 31) };
+        let length = key.len() as u32;
         let sequence = CHANGES.replace(CHANGES.get().wrapping_add(1));
         let head = u64::from(length << 1 | u32::from(by_server)) | u64::from(sequence) << 32;
         self.bytes.extend_from_slice(&head.to_le_bytes());

@@ -6,24 +6,24 @@
 //!
 //! ```text
 //! observers     all observers of one database, and its hidden slots
-//! registry      their registration
+//! registry      their registration, and the flags of slots
 //! change        a change of a key
-//! notify        tells all observers of a change
 //! events        keyspace events that only the store can detect
 //! invalidation  names of modified keys, for client-side caching
 //! fill_leases   the clients that load missing keys; a change ends their leases
 //! fill_registry opens, revokes and forgets these leases
 //! recent_misses the keys that were missed lately, which show stampedes
+//! all_shards    the bound on the leases, and slots that leave this node
 //! delivery      hands events and modified keys to commands and background tasks
 //! ```
 
+mod all_shards;
 pub mod change;
 mod delivery;
 pub mod events;
 pub mod fill_leases;
 pub mod fill_registry;
 pub mod invalidation;
-mod notify;
 pub(super) mod observers;
 pub mod recent_misses;
-mod registry;
+pub mod registry;

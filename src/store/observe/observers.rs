@@ -2,7 +2,7 @@
 //! replication, snapshots and fill leases.
 //!
 //! Migrations record dirty keys ([`crate::transfer::dirty_keys`]), and slots that are being imported stay
-//! hidden until this node owns them. All of this hangs on one pointer in [`crate::db::Db`]. It is null if
+//! hidden until this node owns them. All of this hangs on one pointer, the [`super::registry::ObserverRegistry`]. It is null if
 //! there are no observers, so a change then costs a single test.
 //!
 //! Entries of a hidden slot are neither counted, listed nor chosen at random. Their expirations are not counted
@@ -18,7 +18,7 @@ use ahash::RandomState;
 
 use crate::capture::open_slot::OpenSlot;
 use crate::local_slot::LocalSlot;
-use crate::observe::change::{Change, Edit, KeyState};
+use crate::observe::change::{Cause, Change, Edit, KeyState};
 use crate::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::observe::fill_leases::FillLeases;
 use crate::observe::invalidation::ModifiedKeys;
@@ -60,15 +60,14 @@ pub(crate) struct Observers {
     pub(super) observed_bytes: usize,
     /// `None` unless a client has recently begun to load a key.
     pub(super) fill_leases: Option<Box<FillLeases>>,
-    /// Keyspace events, and the cause of the next removal.
+    /// Keyspace events.
     pub(super) events_enabled: bool,
     pub(super) events: Vec<KeyEventWithKey>,
-    pub(super) removal_cause: Option<KeyEvent>,
-    pub(super) modified_keys_enabled: bool,
+    pub(crate) modified_keys_enabled: bool,
     pub(super) modified_keys: ModifiedKeys,
     /// One byte for each slot, see [`HIDDEN`]; empty until a slot has a flag.
     pub(super) slot_flags: Vec<u8>,
-    pub(super) dirty_keys: [Option<Box<DirtyKeys>>; DIRTY_KEY_SETS_MAX],
+    pub(crate) dirty_keys: [Option<Box<DirtyKeys>>; DIRTY_KEY_SETS_MAX],
     /// Hidden slots, each with its number of entries that have an expiration.
     pub(super) hidden: HashMap<LocalSlot, usize, RandomState>,
     pub(super) hidden_entries: usize,
@@ -131,9 +130,28 @@ impl Observers {
         }
     }
 
+    /// As [`Self::wake_blocked`], for all keys that `is_changed` accepts.
+    pub(super) fn wake_blocked_where(&mut self, is_changed: impl Fn(&[u8]) -> bool) {
+        for (key, blocking) in &mut self.blocking_keys {
+            if !blocking.has_changed && is_changed(key) {
+                blocking.has_changed = true;
+                self.ready_keys.push(key.clone());
+            }
+        }
+    }
+
+    /// Sets the flags of the watched keys that `is_changed` accepts.
+    pub(super) fn invalidate_watched(&self, is_changed: impl Fn(&[u8]) -> bool) {
+        for (_, flags) in self.watched.iter().filter(|(key, _)| is_changed(key)) {
+            for flag in flags {
+                flag.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
     /// Notifies all observers of a change. Returns whether memory usage may have changed.
     #[inline]
-    pub(super) fn notify(&mut self, change: &Change<'_>) -> bool {
+    pub(crate) fn notify(&mut self, change: &Change<'_>) -> bool {
         if change.edit == Edit::Unwatched {
             return self.notify_except_watchers(change);
         }
@@ -144,27 +162,31 @@ impl Observers {
         }
         let recorded = self.modified_keys_enabled && self.flags_of(change.slot) & HIDDEN == 0;
         if recorded {
-            self.modified_keys.push(change.key, self.removal_cause.is_some());
+            self.modified_keys.push(change.key, change.cause != Cause::Write);
         }
         recorded | self.notify_except_watchers(change)
     }
 
     /// Like [`Observers::notify`], without WATCH and client-side caching.
     fn notify_except_watchers(&mut self, change: &Change<'_>) -> bool {
-        let &Change { slot, key, before, after, edit, .. } = change;
+        let &Change { slot, key, before, after, cause, .. } = change;
         self.wake_blocked(key);
-        // Only expiry and eviction have a cause.
+        // Expiry and eviction say nothing about the source of the value, so a fill remains valid.
         if let Some(leases) = &mut self.fill_leases
-            && self.removal_cause.is_none()
+            && cause == Cause::Write
         {
             leases.end(key);
         }
-        // A stale entry has had its event at the end of its TTL.
-        let cause = self.removal_cause.take().filter(|_| edit != Edit::Unwatched);
         let flags = self.flags_of(slot);
         // The owner of a hidden slot publishes its events.
-        let has_event =
-            self.events_enabled && flags & HIDDEN == 0 && self.record_event(cause, key, before, after);
+        let mut has_grown = false;
+        if self.events_enabled
+            && flags & HIDDEN == 0
+            && let Some(event) = event_of(change)
+        {
+            self.events.push((event, key.into()));
+            has_grown = true;
+        }
         if flags & HIDDEN != 0
             && let Some(with_ttl) = self.hidden.get_mut(&slot)
         {
@@ -175,32 +197,30 @@ impl Observers {
                 .saturating_sub(usize::from(before == KeyState::Volatile));
             self.hidden_with_ttl = self.hidden_with_ttl + *with_ttl - with_ttl_before;
         }
-        let changed_keys = self.changed_keys.as_mut().filter(|_| flags & HIDDEN == 0);
-        let is_followed = changed_keys.map(|keys| keys.record(key)).is_some();
-        has_event | is_followed | self.record_dirty_key(slot, key)
+        // A Redis that replicates this node gets only the node's own slots.
+        if flags & HIDDEN == 0
+            && let Some(keys) = &mut self.changed_keys
+        {
+            keys.record(key);
+            has_grown = true;
+        }
+        if let Some(number) = usize::from(flags & DIRTY_KEY_SET).checked_sub(1)
+            && let Some(Some(set)) = self.dirty_keys.get_mut(number)
+        {
+            set.record(key);
+            has_grown = true;
+        }
+        has_grown
     }
+}
 
-    /// Records a key for the migration of its slot, if there is one. Returns whether it did.
-    fn record_dirty_key(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
-        let number = usize::from(self.flags_of(slot) & DIRTY_KEY_SET).checked_sub(1);
-        let set = number.and_then(|number| self.dirty_keys.get_mut(number)?.as_deref_mut());
-        set.map(|set| set.record(key)).is_some()
-    }
-
-    /// Records the event of a change, if there is one. Returns whether it did.
-    fn record_event(
-        &mut self,
-        cause: Option<KeyEvent>,
-        key: &[u8],
-        before: KeyState,
-        after: KeyState,
-    ) -> bool {
-        let event = match (before, after) {
-            (KeyState::Absent, KeyState::Absent) => None,
-            (KeyState::Absent, _) => Some(KeyEvent::New),
-            _ => cause,
-        };
-        self.events.extend(event.map(|event| (event, key.into())));
-        event.is_some()
+/// The keyspace event of a change, unless commands publish that themselves.
+fn event_of(change: &Change<'_>) -> Option<KeyEvent> {
+    match change.cause {
+        Cause::Write => (change.before == KeyState::Absent).then_some(KeyEvent::New),
+        // A stale entry has had its event at the end of its TTL.
+        _ if change.edit == Edit::Unwatched => None,
+        Cause::Expiry => Some(KeyEvent::Expired),
+        Cause::Eviction => Some(KeyEvent::Evicted),
     }
 }

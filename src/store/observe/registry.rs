@@ -1,40 +1,99 @@
-//! Registration of a database's observers ([`crate::observe::observers`]).
+//! Registration of a database's [observers](crate::observe::observers), and the flags of its slots.
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
-use crate::db::Db;
-use crate::keyspace::Keyspace;
+use crate::capture::open_slot::OpenSlot;
+use crate::index::Index;
 use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
 use crate::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
+use crate::observe::fill_leases::FillLease;
 use crate::observe::invalidation::ModifiedKeys;
 use crate::observe::observers::{DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED};
-use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MIGRATION_DB};
-use larder_base::slot::Slot;
+use crate::table::EntryTable;
+use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
+use crate::transfer::log::ReplicationLog;
 
-impl Db {
-    pub(super) fn observers_mut(&mut self) -> &mut Observers {
-        self.has_changed = true;
-        self.observers.get_or_insert_default()
+/// The observers of one database in one shard. They exist only while one of them is in use.
+#[derive(Debug, Default)]
+pub struct ObserverRegistry {
+    active: Option<Box<Observers>>,
+}
+
+impl ObserverRegistry {
+    /// Whether there is any observer.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.active.is_some()
+    }
+
+    #[inline]
+    pub(crate) fn get(&self) -> Option<&Observers> {
+        self.active.as_deref()
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self) -> Option<&mut Observers> {
+        self.active.as_deref_mut()
+    }
+
+    /// The observers, which are created if there are none. Call [`Self::release_if_idle`] after the end of any.
+    pub(crate) fn activate(&mut self) -> &mut Observers {
+        self.active.get_or_insert_default()
     }
 
     /// Drops the observers if none is in use.
-    pub(crate) fn release_idle_observers(&mut self) {
-        self.has_changed = true;
-        if self.observers.as_ref().is_some_and(|observers| observers.is_idle()) {
-            self.observers = None;
+    pub(crate) fn release_if_idle(&mut self) {
+        if self.active.as_ref().is_some_and(|observers| observers.is_idle()) {
+            self.active = None;
         }
     }
 
     /// Memory of the observers in bytes.
-    pub(crate) fn observers_bytes(&self) -> usize {
-        self.observers.as_ref().map_or(0, |observers| observers.bytes())
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.active.as_ref().map_or(0, |observers| observers.bytes())
+    }
+
+    /// The replication log; `None` if no other node replicates a slot.
+    #[inline]
+    pub(crate) fn log(&self) -> Option<&ReplicationLog> {
+        self.get()?.log.as_deref()
+    }
+
+    #[inline]
+    pub(crate) fn log_mut(&mut self) -> Option<&mut ReplicationLog> {
+        self.get_mut()?.log.as_deref_mut()
+    }
+
+    #[inline]
+    pub(crate) fn has_open_slot(&self) -> bool {
+        self.active.as_ref().is_some_and(|observers| observers.open_slot.is_some())
+    }
+
+    /// The slot that a snapshot has saved in part.
+    #[inline]
+    pub(crate) fn open_slot_mut(&mut self) -> Option<&mut OpenSlot> {
+        self.get_mut()?.open_slot.as_deref_mut()
+    }
+
+    /// Sets the slot whose changes are preserved, or none.
+    pub(crate) fn set_open_slot(&mut self, open: Option<OpenSlot>) {
+        self.activate().open_slot = open.map(Box::new);
+        self.release_if_idle();
+    }
+
+    /// The last lease of a key, which may have ended.
+    #[inline]
+    pub fn fill_lease(&self, key: &[u8]) -> Option<&FillLease> {
+        self.get()?.fill_leases.as_ref()?.get(key)
     }
 
     /// Sets `flag` when the key next changes (WATCH). Returns false if that was already so.
     pub fn watch(&mut self, key: &[u8], flag: Arc<AtomicBool>) -> bool {
-        let observers = self.observers_mut();
+        let observers = self.activate();
         let flags = observers.watched.entry(key.into()).or_default();
         if flags.iter().any(|other| Arc::ptr_eq(other, &flag)) {
             return false;
@@ -45,35 +104,9 @@ impl Db {
         true
     }
 
-    /// Sets the flags of watched keys for which `is_lost` returns true, whether they exist or not.
-    fn invalidate_watched(&self, is_lost: impl Fn(&[u8]) -> bool) {
-        let watched = self.observers.iter().flat_map(|observers| &observers.watched);
-        let lost = watched.filter(|(key, _)| is_lost(key));
-        for (_, flags) in lost {
-            for flag in flags {
-                flag.store(true, Ordering::Relaxed);
-            }
-        }
-    }
-
-    /// Treats all watched, blocking and cached keys as modified, because the database lost its entries.
-    pub(crate) fn note_loss(&mut self) {
-        self.invalidate_watched(|_| true);
-        let Some(observers) = &mut self.observers else { return };
-        for (key, blocking) in
-            observers.blocking_keys.iter_mut().filter(|(_, blocking)| !blocking.has_changed)
-        {
-            blocking.has_changed = true;
-            observers.ready_keys.push(key.clone());
-        }
-        if observers.modified_keys_enabled {
-            observers.modified_keys.overflow();
-        }
-    }
-
     /// Ends the watch of a flag.
     pub fn unwatch(&mut self, key: &[u8], flag: &Arc<AtomicBool>) {
-        let Some(observers) = &mut self.observers else { return };
+        let Some(observers) = &mut self.active else { return };
         if let Some(flags) = observers.watched.get_mut(key) {
             let before = flags.len();
             flags.retain(|other| !Arc::ptr_eq(other, flag));
@@ -82,46 +115,49 @@ impl Db {
                 observers.observed_bytes -= OBSERVED_KEY_BYTES + key.len();
                 observers.watched.remove(key);
             }
-            self.release_idle_observers();
+            self.release_if_idle();
+        }
+    }
+
+    /// Treats all watched, blocking and cached keys as modified, because the database lost its entries.
+    pub(crate) fn note_loss(&mut self) {
+        let Some(observers) = &mut self.active else { return };
+        observers.invalidate_watched(|_| true);
+        observers.wake_blocked_where(|_| true);
+        if observers.modified_keys_enabled {
+            observers.modified_keys.overflow();
         }
     }
 
     /// Enables or disables the recording of keyspace events.
-    pub fn set_events_enabled(&mut self, on: bool) {
-        let observers = self.observers_mut();
+    pub(crate) fn set_events_enabled(&mut self, on: bool) {
+        let observers = self.activate();
         observers.events_enabled = on;
         observers.events.clear();
-        self.release_idle_observers();
+        self.release_if_idle();
     }
 
     /// Enables or disables the recording of modified keys.
     pub(crate) fn set_modified_keys_enabled(&mut self, on: bool) {
-        let observers = self.observers_mut();
+        let observers = self.activate();
         observers.modified_keys_enabled = on;
         observers.modified_keys = ModifiedKeys::default();
-        self.release_idle_observers();
+        self.release_if_idle();
     }
 
     /// Moves the keys modified since the last call into `into`.
     #[inline]
     pub(crate) fn take_modified_keys(&mut self, into: &mut ModifiedKeys) {
-        if let Some(observers) = &mut self.observers
+        if let Some(observers) = &mut self.active
             && !observers.modified_keys.is_empty()
         {
             into.append(&mut observers.modified_keys);
         }
     }
 
-    /// Sets the cause of the next removal.
-    pub(crate) fn set_removal_cause(&mut self, cause: KeyEvent) {
-        if let Some(observers) = &mut self.observers {
-            observers.removal_cause = Some(cause);
-        }
-    }
-
     /// Records an event of a key, if events are enabled.
     pub(crate) fn record_event(&mut self, event: KeyEvent, key: &[u8]) {
-        if let Some(observers) = &mut self.observers
+        if let Some(observers) = &mut self.active
             && observers.events_enabled
         {
             observers.events.push((event, key.into()));
@@ -129,13 +165,13 @@ impl Db {
     }
 
     /// Takes the recorded events.
-    pub fn take_events(&mut self) -> Vec<KeyEventWithKey> {
-        self.observers.as_mut().map_or_else(Vec::new, |observers| std::mem::take(&mut observers.events))
+    pub(crate) fn take_events(&mut self) -> Vec<KeyEventWithKey> {
+        self.active.as_mut().map_or_else(Vec::new, |observers| std::mem::take(&mut observers.events))
     }
 
     /// Drops the oldest events if there are too many. Returns whether there are any.
     pub(super) fn trim_events(&mut self) -> bool {
-        let Some(observers) = &mut self.observers else { return false };
+        let Some(observers) = &mut self.active else { return false };
         if observers.events.len() > PENDING_EVENTS_MAX {
             let surplus = observers.events.len() - PENDING_EVENTS_MAX / 2;
             observers.events.drain(..surplus);
@@ -143,9 +179,9 @@ impl Db {
         !observers.events.is_empty()
     }
 
-    /// Registers a client that blocks on a key. [`Db::take_ready_keys`] reports the key's changes.
+    /// Registers a client that blocks on a key. `Shard::take_ready_keys` reports the key's changes.
     pub fn add_blocked_client(&mut self, key: &[u8]) {
-        let observers = self.observers_mut();
+        let observers = self.activate();
         let blocking = observers.blocking_keys.entry(key.into()).or_default();
         observers.observed_bytes += if blocking.clients == 0 { OBSERVED_KEY_BYTES + key.len() } else { 0 };
         blocking.clients += 1;
@@ -153,7 +189,7 @@ impl Db {
 
     /// Unregisters a client that blocked on a key.
     pub fn remove_blocked_client(&mut self, key: &[u8]) {
-        let Some(observers) = &mut self.observers else { return };
+        let Some(observers) = &mut self.active else { return };
         let Some(blocking) = observers.blocking_keys.get_mut(key) else { return };
         blocking.clients -= 1;
         if blocking.clients == 0 {
@@ -162,13 +198,14 @@ impl Db {
             }
             observers.observed_bytes -= OBSERVED_KEY_BYTES + key.len();
             observers.blocking_keys.remove(key);
-            self.release_idle_observers();
+            self.release_if_idle();
         }
     }
 
     /// Takes the keys on which clients block and that were modified since the last call.
-    pub fn take_ready_keys(&mut self) -> Vec<Box<[u8]>> {
-        let Some(observers) = &mut self.observers else { return Vec::new() };
+    #[inline]
+    pub(crate) fn take_ready_keys(&mut self) -> Vec<Box<[u8]>> {
+        let Some(observers) = &mut self.active else { return Vec::new() };
         let changed = std::mem::take(&mut observers.ready_keys);
         for key in &changed {
             if let Some(blocking) = observers.blocking_keys.get_mut(key) {
@@ -179,35 +216,27 @@ impl Db {
     }
 
     /// Detaches the observers, for the database that replaces this one.
-    pub(crate) fn take_observers(&mut self) -> Option<Box<Observers>> {
-        self.has_changed |= self.observers.is_some();
-        self.observers.take()
+    pub(crate) fn take(&mut self) -> Option<Box<Observers>> {
+        self.active.take()
     }
 
-    /// Attaches the observers of a replaced database. Keys that exist in either database and have not expired
-    /// count as modified. Migrations and hidden slots learn that their entries are gone.
-    pub(crate) fn adopt_observers(&mut self, mut taken: Box<Observers>, other: Option<&Self>, now_ms: u64) {
-        let is_live = |found| self.is_fresh(found, now_ms);
-        for (key, flags) in &taken.watched {
-            let key = self.shard_map.key(key);
-            if self.peek(&key).is_some_and(is_live) || other.is_some_and(|db| db.peek(&key).is_some()) {
-                for flag in flags {
-                    flag.store(true, Ordering::Relaxed);
-                }
-            }
-        }
-        let Observers { blocking_keys: blocking, ready_keys: changed, .. } = &mut *taken;
-        let exists = |key: &[u8]| {
-            let key = self.shard_map.key(key);
-            self.peek(&key).is_some_and(is_live) || other.is_some_and(|db| db.peek(&key).is_some())
+    /// Attaches the observers of a replaced database to the one with `table`. Keys count as modified if they are fresh
+    /// there or exist in the `other` table. Migrations and hidden slots learn that their entries are gone.
+    pub(crate) fn adopt(
+        &mut self,
+        mut taken: Box<Observers>,
+        table: &EntryTable,
+        other: Option<&EntryTable>,
+        now_ms: u64,
+    ) {
+        let exists = |name: &[u8]| {
+            let key = table.shard_map.key(name);
+            table.peek(&key).is_some_and(|handle| table.is_fresh(handle, now_ms))
+                || other.is_some_and(|other| other.peek(&key).is_some())
         };
-        for (key, blocking) in
-            blocking.iter_mut().filter(|(key, blocking)| !blocking.has_changed && exists(key))
-        {
-            blocking.has_changed = true;
-            changed.push(key.clone());
-        }
-        let empty = self.index.entries() == 0;
+        taken.invalidate_watched(exists);
+        taken.wake_blocked_where(exists);
+        let empty = table.index.entries() == 0;
         for set in taken.dirty_keys.iter_mut().chain([&mut taken.changed_keys]).flatten() {
             if empty { set.mark_flushed() } else { set.mark_replaced() }
         }
@@ -219,7 +248,7 @@ impl Db {
         }
         if let Some(log) = &mut taken.log {
             if empty {
-                log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot));
+                log.record_flush(|shard, slot| table.shard_map.slot_at(shard, slot));
             } else {
                 log.drop_blocks();
             }
@@ -227,88 +256,85 @@ impl Db {
         taken.hidden_entries = 0;
         taken.hidden_with_ttl = 0;
         for (&slot, with_ttl) in &mut taken.hidden {
-            *with_ttl = self
-                .index
-                .handles(slot)
-                .filter(|&handle| self.handle_expires_at_ms(handle).is_some())
-                .count();
-            taken.hidden_entries += self.index.slot_len(slot);
+            *with_ttl =
+                table.index.handles(slot).filter(|&handle| table.expires_at_ms(handle).is_some()).count();
+            taken.hidden_entries += table.index.slot_len(slot);
             taken.hidden_with_ttl += *with_ttl;
         }
-        self.observers = Some(taken);
-        self.release_idle_observers();
+        self.active = Some(taken);
+        self.release_if_idle();
     }
 
     /// Begins to record up to `max_bytes` of dirty keys of slots. `None` if a slot is already recorded,
     /// or if [`crate::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
-    pub fn open_dirty_keys(
+    pub(crate) fn open_dirty_keys(
         &mut self,
         slots: impl Iterator<Item = LocalSlot> + Clone,
+        slot_count: usize,
         max_bytes: usize,
     ) -> Option<DirtyKeysId> {
-        let slot_count = self.shard_map.slots_per_shard();
-        let observers = self.observers_mut();
-        let taken = slots.clone().any(|slot| observers.flags_of(slot) & DIRTY_KEY_SET != 0);
-        let number = observers.dirty_keys.iter().position(Option::is_none).filter(|_| !taken);
-        if let Some(number) = number {
-            observers.dirty_keys[number] = Some(Box::new(DirtyKeys::with_limit(max_bytes)));
-            for slot in slots {
-                *observers.flags_mut(slot, slot_count) |= number as u8 + 1;
-            }
+        let observers = self.activate();
+        // Neither refusal can happen while the observers are idle, so none leaves them behind.
+        if slots.clone().any(|slot| observers.flags_of(slot) & DIRTY_KEY_SET != 0) {
+            return None;
         }
-        self.release_idle_observers();
-        number.map(|number| DirtyKeysId(number as u8))
+        let number = observers.dirty_keys.iter().position(Option::is_none)?;
+        observers.dirty_keys[number] = Some(Box::new(DirtyKeys::with_limit(max_bytes)));
+        for slot in slots {
+            *observers.flags_mut(slot, slot_count) |= number as u8 + 1;
+        }
+        Some(DirtyKeysId(number as u8))
     }
 
     /// The slots of a dirty-key set, ascending.
-    pub fn dirty_keys_slots(&self, set: DirtyKeysId) -> impl Iterator<Item = LocalSlot> + '_ {
-        let slot_flags = self.observers.as_ref().map_or(&[][..], |observers| &observers.slot_flags);
+    pub(crate) fn dirty_keys_slots(&self, set: DirtyKeysId) -> impl Iterator<Item = LocalSlot> + '_ {
+        let slot_flags = self.active.as_ref().map_or(&[][..], |observers| &observers.slot_flags);
         let is_member = move |&(_, &flags): &(usize, &u8)| flags & DIRTY_KEY_SET == set.0 + 1;
         slot_flags.iter().enumerate().filter(is_member).map(|(index, _)| LocalSlot::from_index(index))
     }
 
     /// Takes up to `max` dirty keys.
-    pub fn take_dirty_keys(&mut self, set: DirtyKeysId, max: usize) -> DirtyBatch {
-        self.has_changed = true;
+    pub(crate) fn take_dirty_keys(&mut self, set: DirtyKeysId, max: usize) -> DirtyBatch {
         self.dirty_keys_mut(set).map_or_else(DirtyBatch::default, |set| set.take(max))
     }
 
     /// Returns a taken key to its set, because not all of its changes were sent.
-    pub fn put_back_dirty_key(&mut self, set: DirtyKeysId, key: &[u8]) {
+    pub(crate) fn put_back_dirty_key(&mut self, set: DirtyKeysId, key: &[u8]) {
         if let Some(set) = self.dirty_keys_mut(set) {
             set.record(key);
         }
     }
 
     /// Number of dirty keys; at least 1 while a flush or an overflow is unreported.
-    pub fn dirty_keys_len(&self, set: DirtyKeysId) -> usize {
-        let sets = self.observers.as_ref().map(|observers| &observers.dirty_keys);
+    pub(crate) fn dirty_keys_len(&self, set: DirtyKeysId) -> usize {
+        let sets = self.active.as_ref().map(|observers| &observers.dirty_keys);
         sets.and_then(|sets| sets.get(usize::from(set.0))?.as_ref()).map_or(0, |set| set.len())
     }
 
     /// Closes a dirty-key set and drops its keys.
-    pub fn close_dirty_keys(&mut self, set: DirtyKeysId) {
+    pub(crate) fn close_dirty_keys(&mut self, set: DirtyKeysId) {
         let slots: Vec<LocalSlot> = self.dirty_keys_slots(set).collect();
-        let observers = self.observers_mut();
+        let observers = self.activate();
         for slot in slots {
             observers.slot_flags[slot.index()] &= !DIRTY_KEY_SET;
         }
         observers.dirty_keys[usize::from(set.0)] = None;
-        self.release_idle_observers();
+        self.release_if_idle();
     }
 
     fn dirty_keys_mut(&mut self, set: DirtyKeysId) -> Option<&mut DirtyKeys> {
-        self.observers.as_mut()?.dirty_keys.get_mut(usize::from(set.0))?.as_deref_mut()
+        self.active.as_mut()?.dirty_keys.get_mut(usize::from(set.0))?.as_deref_mut()
     }
 
-    /// Hides a slot in O(1). If the slot is not empty, its number of entries with an expiration is estimated.
-    pub fn hide_slot(&mut self, slot: LocalSlot) {
-        let slot_count = self.shard_map.slots_per_shard();
-        let entries = self.index.slot_len(slot);
-        let with_ttl = (entries as u128 * self.expiry.entries() as u128)
-            .checked_div(self.index.entries() as u128)
+    /// Hides a slot in O(1). If the slot is not empty, its number of entries with an expiration is estimated
+    /// from `all_with_ttl`, that of the whole table.
+    pub(crate) fn hide_slot(&mut self, table: &EntryTable, slot: LocalSlot, all_with_ttl: usize) {
+        let slot_count = table.shard_map.slots_per_shard();
+        let entries = table.index.slot_len(slot);
+        let with_ttl = (entries as u128 * all_with_ttl as u128)
+            .checked_div(table.index.entries() as u128)
             .unwrap_or(0) as usize;
-        let observers = self.observers_mut();
+        let observers = self.activate();
         if let Some(log) = &mut observers.log {
             log.remove_slot(slot);
         }
@@ -321,51 +347,45 @@ impl Db {
         }
     }
 
-    /// Shows a hidden slot, in O(1). It is no longer followed.
-    pub fn show_slot(&mut self, slot: LocalSlot) {
-        if self.is_followed(slot) {
-            self.set_followed(slot, false);
-        }
-        let entries = self.index.slot_len(slot);
-        let Some(observers) = &mut self.observers else { return };
+    /// Shows a hidden slot that is not followed and has this number of entries.
+    pub(crate) fn show_slot(&mut self, slot: LocalSlot, entries: usize) {
+        debug_assert!(!self.is_followed(slot), "a replica does not show its slots");
+        let Some(observers) = &mut self.active else { return };
         if let Some(with_ttl) = observers.hidden.remove(&slot) {
             observers.slot_flags[slot.index()] &= !HIDDEN;
             observers.hidden_entries -= entries;
             observers.hidden_with_ttl -= with_ttl;
-            self.release_idle_observers();
+            self.release_if_idle();
         }
     }
 
     /// Whether a slot is hidden.
     #[inline]
-    pub fn is_hidden(&self, slot: LocalSlot) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & HIDDEN != 0)
+    pub(crate) fn is_hidden(&self, slot: LocalSlot) -> bool {
+        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & HIDDEN != 0)
     }
 
-    /// Sets whether this node is a replica of a hidden slot, whose keys only the primary then evicts.
-    /// [`Db::rebuild_queues_slice`] updates the queues.
-    pub fn set_followed(&mut self, slot: LocalSlot, is_followed: bool) {
-        debug_assert!(self.is_hidden(slot), "a replica does not show its slots");
-        if self.is_followed(slot) == is_followed {
-            return;
-        }
-        let slot_count = self.shard_map.slots_per_shard();
-        let observers = self.observers_mut();
+    /// Changes whether this node is a replica of a hidden slot, in a shard with `slot_count` slots.
+    pub(crate) fn toggle_followed(&mut self, slot: LocalSlot, slot_count: usize) {
+        let observers = self.activate();
         *observers.flags_mut(slot, slot_count) ^= FOLLOWED;
-        if is_followed {
+        if observers.flags_of(slot) & FOLLOWED != 0 {
             observers.followed_slots += 1;
         } else {
             observers.followed_slots -= 1;
-        }
-        if self.index.slot_len(slot) > 0 {
-            self.queue_rebuild_block = Some(0);
         }
     }
 
     /// Whether this node is a replica of a slot.
     #[inline]
-    pub fn is_followed(&self, slot: LocalSlot) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & FOLLOWED != 0)
+    pub(crate) fn is_followed(&self, slot: LocalSlot) -> bool {
+        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & FOLLOWED != 0)
+    }
+
+    /// Whether an entry is in a followed slot. The slot is computed only if this node follows any.
+    #[inline]
+    pub(crate) fn follows_entry(&self, table: &EntryTable, handle: Handle) -> bool {
+        self.follows_any() && self.is_followed(table.slot(handle))
     }
 
     /// Whether this node is a replica of any slot.
@@ -376,76 +396,39 @@ impl Db {
 
     /// Number of slots of which this node is a replica.
     #[inline]
-    pub fn followed_slots(&self) -> usize {
-        self.observers.as_ref().map_or(0, |observers| observers.followed_slots)
+    pub(crate) fn followed_slots(&self) -> usize {
+        self.active.as_ref().map_or(0, |observers| observers.followed_slots)
     }
 
     /// Whether a slot in this range is hidden.
     pub fn hides_any(&self, slots: Range<LocalSlot>) -> bool {
-        self.observers
-            .as_ref()
-            .is_some_and(|observers| observers.hidden.keys().any(|slot| slots.contains(slot)))
+        self.active.as_ref().is_some_and(|observers| observers.hidden.keys().any(|slot| slots.contains(slot)))
     }
 
     /// Sets whether a logged slot is being handed over, so that none of its keys may be evicted.
-    pub fn set_paused(&mut self, slot: LocalSlot, is_paused: bool) {
-        if let Some(observers) = &mut self.observers {
-            let flags = observers.flags_mut(slot, self.shard_map.slots_per_shard());
+    pub(crate) fn set_paused(&mut self, slot: LocalSlot, slot_count: usize, is_paused: bool) {
+        if let Some(observers) = &mut self.active {
+            let flags = observers.flags_mut(slot, slot_count);
             *flags = if is_paused { *flags | PAUSED } else { *flags & !PAUSED };
         }
     }
 
+    #[inline]
     pub(crate) fn is_paused(&self, slot: LocalSlot) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
-    }
-
-    /// Removes the entries of all visible slots one by one, and keeps the copies of other nodes' slots. Observers see
-    /// a flush. Returns the number of removed entries.
-    pub fn flush_visible_slots(&mut self) -> usize {
-        let entries = self.entries();
-        // The caller invalidates all client-side caches, and the log gets one record for each slot.
-        let observers = self.observers_mut();
-        let mut log = observers.log.take();
-        let was_enabled = std::mem::take(&mut observers.modified_keys_enabled);
-        let mut next = LocalSlot::FIRST;
-        while let Some(slot) = self.next_visible_slot(next) {
-            self.purge_slot(slot, entries);
-            next = slot;
-        }
-        if let Some(log) = &mut log {
-            log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot));
-        }
-        let observers = self.observers_mut();
-        for set in observers.dirty_keys.iter_mut().flatten() {
-            set.mark_flushed();
-        }
-        observers.log = log;
-        observers.modified_keys_enabled = was_enabled;
-        self.release_idle_observers();
-        entries
-    }
-
-    /// Removes the entries of one slot. The log gets one record for all of them.
-    pub fn flush_slot(&mut self, slot: Slot) {
-        let local = self.shard_map.slot_in_shard(slot);
-        let log = self.observers.as_mut().and_then(|observers| observers.log.take());
-        while !self.purge_slot(local, self.index.slot_len(local)) {}
-        if let Some(mut log) = log {
-            log.record_clear(local, slot);
-            self.observers_mut().log = Some(log);
-        }
+        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
     }
 
     /// Number of entries in hidden slots, and of those with an expiration.
+    #[inline]
     pub(crate) fn hidden_counts(&self) -> (usize, usize) {
         let counts = |observers: &Observers| (observers.hidden_entries, observers.hidden_with_ttl);
-        self.observers.as_deref().map_or((0, 0), counts)
+        self.active.as_deref().map_or((0, 0), counts)
     }
 
     /// The first visible slot from `slot` on with entries.
-    pub(crate) fn next_visible_slot(&self, mut slot: LocalSlot) -> Option<LocalSlot> {
+    pub(crate) fn next_visible_slot(&self, index: &Index, mut slot: LocalSlot) -> Option<LocalSlot> {
         loop {
-            slot = self.index.next_occupied(slot)?;
+            slot = index.next_occupied(slot)?;
             if !self.is_hidden(slot) {
                 return Some(slot);
             }
@@ -455,8 +438,8 @@ impl Db {
 
     /// Recounts the hidden slots; for tests.
     #[cfg(test)]
-    pub(crate) fn validate_observers(&self) {
-        let Some(observers) = self.observers.as_deref() else { return };
+    pub(crate) fn validate(&self, table: &EntryTable) {
+        let Some(observers) = self.active.as_deref() else { return };
         assert!(!observers.is_idle(), "idle observers are dropped");
         let names = observers.watched.keys().chain(observers.blocking_keys.keys());
         let flags = observers.watched.values().map(|flags| size_of_val(&flags[..])).sum::<usize>();
@@ -465,27 +448,15 @@ impl Db {
         let hidden = |slot| observers.hidden.contains_key(&slot);
         let followed = observers.slot_flags.iter().filter(|&flags| flags & FOLLOWED != 0).count();
         assert_eq!(observers.followed_slots, followed);
-        for (slot, flags) in self.shard_map.local_slots().zip(&observers.slot_flags) {
+        for (slot, flags) in table.shard_map.local_slots().zip(&observers.slot_flags) {
             assert_eq!(flags & HIDDEN != 0, hidden(slot));
             assert!(flags & FOLLOWED == 0 || hidden(slot));
             let set = usize::from(flags & DIRTY_KEY_SET).checked_sub(1);
             assert!(set.is_none_or(|set| observers.dirty_keys[set].is_some()));
         }
-        let entries = observers.hidden.keys().map(|&slot| self.index.slot_len(slot)).sum::<usize>();
+        let entries = observers.hidden.keys().map(|&slot| table.index.slot_len(slot)).sum::<usize>();
         let with_ttl = observers.hidden.values().sum::<usize>();
         assert_eq!((observers.hidden_entries, observers.hidden_with_ttl), (entries, with_ttl));
-    }
-}
-
-impl Keyspace {
-    /// Invalidates WATCH for the keys of slots that leave this node, since their later changes happen elsewhere.
-    pub fn invalidate_watched(&self, is_lost: impl Fn(Slot) -> bool) {
-        for number in 0..self.shards() {
-            if let Some(db) = self.lock(number).existing_db_mut(MIGRATION_DB) {
-                let shard_map = self.shard_map().of_shard(number);
-                db.invalidate_watched(|key| is_lost(shard_map.slot_of(key)));
-            }
-        }
     }
 }
 
@@ -496,24 +467,29 @@ mod tests {
 
     use crate::db::{Db, ExpiryUpdate, NewString};
     use crate::eviction::policy::Policy;
+    use crate::expiry::active::ActiveExpiry;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
+    use crate::transfer::slots::SlotRole;
 
     /// An outdated copy may have earlier expirations than the present keys at the slot's owner.
     #[test]
     fn hidden_entries_expire_without_an_event() {
         const NOW_MS: u64 = 1_800_000_000_000;
         let mut db = Db::new(ShardMap::seeded(0, 1), Policy::NoEviction, NOW_MS);
-        db.set_events_enabled(true);
-        let shard_map = db.shard_map.clone();
+        db.observers_mut().set_events_enabled(true);
+        let shard_map = db.table.shard_map.clone();
         let key = shard_map.key(b"key");
         for (is_hidden, events) in [(false, 2), (true, 0)] {
             if is_hidden {
-                db.hide_slot(key.hashed.slot);
+                SlotRole::new(&mut db, key.hashed.slot).hide();
             }
             let value = NewString { bytes: b"value", raw: false };
             db.set_string(&key, None, value, ExpiryUpdate::At(NOW_MS + 1), NOW_MS).expect("room");
-            assert_eq!((db.expire(NOW_MS + 1, 1), db.take_events().len()), (1, events));
+            assert_eq!(
+                (ActiveExpiry::new(&mut db).expire(NOW_MS + 1, 1), db.observers.take_events().len()),
+                (1, events)
+            );
         }
     }
 
@@ -526,8 +502,8 @@ mod tests {
         let name = vec![b'k'; KEY_BYTES];
         let flags = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         for flag in &flags {
-            keyspace.lock(0).db(0).watch(&name, Arc::clone(flag));
-            keyspace.lock(0).db(0).add_blocked_client(&name);
+            keyspace.lock(0).db(0).observers_mut().watch(&name, Arc::clone(flag));
+            keyspace.lock(0).db(0).observers_mut().add_blocked_client(&name);
             keyspace.lock(0).db(0).validate();
         }
         let held = keyspace.used_bytes() - before;
@@ -536,8 +512,8 @@ mod tests {
         keyspace.lock(0).swap_dbs(0, 1, 0);
         assert_eq!(keyspace.used_bytes(), before + held);
         for flag in &flags {
-            keyspace.lock(0).db(0).unwatch(&name, flag);
-            keyspace.lock(0).db(0).remove_blocked_client(&name);
+            keyspace.lock(0).db(0).observers_mut().unwatch(&name, flag);
+            keyspace.lock(0).db(0).observers_mut().remove_blocked_client(&name);
             keyspace.lock(0).db(0).validate();
         }
         assert_eq!(keyspace.used_bytes(), before);

@@ -108,22 +108,30 @@ impl BlockReader {
     ) -> bool {
         let mut has_room = true;
         while has_room && let Some(segment) = self.block.segments.get(self.segment) {
-            let next = match segment {
+            // The offset at which the segment continues; `None` once it has ended.
+            let mut next = None;
+            match segment {
                 Segment::Frames(bytes) => {
                     let mut offset = self.offset;
-                    has_room = frames(&bytes[offset..]).all(|(slot, record)| {
+                    for (slot, record) in frames(&bytes[offset..]) {
                         offset += HEAD_BYTES + record.len();
-                        select(slot).is_none_or(|slot| put(slot, record))
-                    });
-                    (!has_room && offset < bytes.len()).then_some(offset)
+                        if let Some(slot) = select(slot)
+                            && !put(slot, record)
+                        {
+                            has_room = false;
+                            next = (offset < bytes.len()).then_some(offset);
+                            break;
+                        }
+                    }
                 }
-                Segment::LongEntry(slot, entry) => select(*slot).and_then(|slot| {
-                    self.record.clear();
-                    let next = entry.encode_into(self.offset, &mut self.record);
-                    has_room = put(slot, &self.record);
-                    next
-                }),
-            };
+                Segment::LongEntry(slot, entry) => {
+                    if let Some(slot) = select(*slot) {
+                        self.record.clear();
+                        next = entry.encode_into(self.offset, &mut self.record);
+                        has_room = put(slot, &self.record);
+                    }
+                }
+            }
             self.segment += usize::from(next.is_none());
             self.offset = next.unwrap_or(0);
         }

@@ -7,10 +7,13 @@
 //! Slots with many keys are compared in samples, key by key.
 
 use crate::attributes::Freshness;
-use crate::db::{Db, Found};
+use crate::db::Db;
 use crate::entry::{INLINE_KEY_MAX, Metadata};
 use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
+use crate::observe::change::Cause;
+use crate::table::EntryTable;
 use crate::value::ValueRef;
 use crate::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
 
@@ -48,6 +51,49 @@ pub(crate) enum EntryDigest {
     WithoutContent(u64, usize),
 }
 
+impl EntryDigest {
+    /// Digest of an entry; `None` if it has expired.
+    pub(crate) fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
+        let key = table.key(handle);
+        let value = table.value(handle);
+        let Metadata { expires_at_ms, attributes, .. } = table.metadata(handle);
+        if table.freshness(handle, now_ms) == Freshness::Expired {
+            return None;
+        }
+        let (length, is_short) = match value {
+            ValueRef::Str(bytes) => (bytes.len(), true),
+            ValueRef::List(list) => (list.len(), list.len() <= ELEMENTS_MAX),
+            ValueRef::Set(set) => (set.len(), set.len() <= ELEMENTS_MAX),
+            ValueRef::SortedSet(set) => (set.len(), set.len() <= ELEMENTS_MAX),
+            ValueRef::Hash(hash) => (hash.len(now_ms), hash.len(now_ms) <= ELEMENTS_MAX),
+            ValueRef::Stream(stream) => (stream.entries().length() as usize, false),
+        };
+        let has_content = is_short && content_bytes(value, now_ms) <= CONTENT_BYTES_MAX;
+        let mut content = if has_content {
+            of_value(value, seed, now_ms)
+        } else {
+            of_bytes(seed, length as u64, value.value_type().name().as_bytes())
+        };
+        if !attributes.is_empty() {
+            content = of_bytes(seed, content, attributes.as_bytes());
+        }
+        let digest = of_bytes(
+            seed,
+            content ^ u64::from(expires_at_ms.is_some()),
+            &key[..key.len().min(INLINE_KEY_MAX)],
+        );
+        let has_field_ttls = matches!(value, ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
+        Some(if key.len() > INLINE_KEY_MAX || has_content && has_field_ttls {
+            // The digest covers neither the end of a long key nor the lengths of the fields' TTLs.
+            Self::Partial(digest)
+        } else if has_content {
+            Self::Exact(digest)
+        } else {
+            Self::WithoutContent(digest, length)
+        })
+    }
+}
+
 /// The checksum of a slot or of one of its keys, while it is computed.
 #[derive(Debug)]
 pub struct SlotChecksum {
@@ -70,86 +116,62 @@ impl SlotChecksum {
     pub fn is_complete(&self) -> bool {
         self.next.is_none() && self.large.is_empty()
     }
-}
-
-impl Db {
-    /// Digest of an entry; `None` if it has expired.
-    pub(crate) fn entry_digest(&self, found: Found, seed: u64, now_ms: u64) -> Option<EntryDigest> {
-        let key = self.key_of(self.handle(found));
-        let value = self.value(found);
-        let Metadata { expires_at_ms, attributes, .. } = self.metadata(found);
-        if self.freshness(self.handle(found), now_ms) == Freshness::Expired {
-            return None;
-        }
-        let (length, is_short) = match value {
-            ValueRef::Str(bytes) => (bytes.len(), true),
-            ValueRef::List(list) => (list.len(), list.len() <= ELEMENTS_MAX),
-            ValueRef::Set(set) => (set.len(), set.len() <= ELEMENTS_MAX),
-            ValueRef::SortedSet(set) => (set.len(), set.len() <= ELEMENTS_MAX),
-            ValueRef::Hash(hash) => (hash.len(now_ms), hash.len(now_ms) <= ELEMENTS_MAX),
-            ValueRef::Stream(stream) => (stream.entries().length() as usize, false),
-        };
-        let has_content = is_short && content_bytes(value, now_ms) <= CONTENT_BYTES_MAX;
-        let mut content = match has_content {
-            true => of_value(value, seed, now_ms),
-            false => of_bytes(seed, length as u64, value.value_type().name().as_bytes()),
-        };
-        if !attributes.is_empty() {
-            content = of_bytes(seed, content, attributes.as_bytes());
-        }
-        let digest = of_bytes(
-            seed,
-            content ^ u64::from(expires_at_ms.is_some()),
-            &key[..key.len().min(INLINE_KEY_MAX)],
-        );
-        let has_field_ttls = matches!(value, ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
-        Some(match has_content {
-            _ if key.len() > INLINE_KEY_MAX => EntryDigest::Partial(digest),
-            false => EntryDigest::WithoutContent(digest, length),
-            true if has_field_ttls => EntryDigest::Partial(digest),
-            true => EntryDigest::Exact(digest),
-        })
-    }
-
-    /// Adds some entries of a slot to its checksum, or a part of a large value.
-    pub fn checksum_step(&self, checksum: &mut SlotChecksum, now_ms: u64) {
-        let SlotChecksum { slot, next, large, sum, .. } = checksum;
-        if let Some((name, mut digest)) = large.pop() {
-            let found = self.peek(&self.shard_map.key(&name));
-            match found.is_some_and(|found| digest.add_part(self.value(found), now_ms)) {
-                true => large.push((name, digest)),
-                false => *sum = sum.wrapping_add(digest.sum),
-            }
-            return;
-        }
-        let mut handles = Vec::new();
-        *next = next.and_then(|from| self.index.scan(*slot, from, ENTRIES_PER_STEP, &mut handles));
-        for (_, found) in handles.into_iter().filter_map(|handle| self.find_by_handle(handle)) {
-            self.add_entry(checksum, found, now_ms);
-        }
-    }
 
     /// Begins the checksum of one key, which is 0 if the key does not exist. That of a large value needs further
-    /// [steps](Self::checksum_step).
-    pub fn key_checksum(&self, name: &[u8], seed: u64, now_ms: u64) -> SlotChecksum {
-        let key = self.shard_map.key(name);
-        let mut checksum = SlotChecksum { next: None, ..SlotChecksum::new(key.hashed.slot, seed) };
-        if let Some(found) = self.peek(&key) {
-            self.add_entry(&mut checksum, found, now_ms);
+    /// [steps](Self::step).
+    pub fn of_key(db: &Db, name: &[u8], seed: u64, now_ms: u64) -> Self {
+        let key = db.table.shard_map.key(name);
+        let mut checksum = Self { next: None, ..Self::new(key.hashed.slot, seed) };
+        if let Some(handle) = db.table.peek(&key) {
+            checksum.add_entry(&db.table, handle, now_ms);
         }
         checksum
     }
 
-    fn add_entry(&self, checksum: &mut SlotChecksum, found: Found, now_ms: u64) {
-        let digest = match self.entry_digest(found, checksum.seed, now_ms) {
+    /// Adds some entries of the slot, or a part of a large value.
+    pub fn step(&mut self, db: &Db, now_ms: u64) {
+        let table = &db.table;
+        if let Some((name, mut digest)) = self.large.pop() {
+            if let Some(handle) = table.peek(&table.shard_map.key(&name))
+                && digest.add_part(table.value(handle), now_ms)
+            {
+                self.large.push((name, digest));
+            } else {
+                self.sum = self.sum.wrapping_add(digest.sum);
+            }
+            return;
+        }
+        let Some(from) = self.next else { return };
+        let mut handles = Vec::new();
+        self.next = table.index.scan(self.slot, from, ENTRIES_PER_STEP, &mut handles);
+        for handle in handles {
+            self.add_entry(table, handle, now_ms);
+        }
+    }
+
+    fn add_entry(&mut self, table: &EntryTable, handle: Handle, now_ms: u64) {
+        let digest = match EntryDigest::of(table, handle, self.seed, now_ms) {
             None => return,
             Some(EntryDigest::Exact(digest) | EntryDigest::Partial(digest)) => digest,
             Some(EntryDigest::WithoutContent(digest, length)) => {
-                checksum.large.push((self.key(found).to_vec(), StepwiseDigest::new(digest, length)));
+                self.large.push((table.key(handle).to_vec(), StepwiseDigest::new(digest, length)));
                 digest
             }
         };
-        checksum.sum = checksum.sum.wrapping_add(digest);
+        self.sum = self.sum.wrapping_add(digest);
+    }
+}
+
+/// The steps by which a database's copy of a slot is compared key by key, and repaired.
+#[derive(Debug)]
+pub struct CopyRepair<'a> {
+    db: &'a mut Db,
+}
+
+impl<'a> CopyRepair<'a> {
+    /// Borrows a database for one step.
+    pub fn new(db: &'a mut Db) -> Self {
+        Self { db }
     }
 
     /// Appends the names of the next keys of a slot, up to [`SAMPLED_NAME_MAX`]. Returns the position of the next
@@ -162,15 +184,15 @@ impl Db {
     ) -> Option<ScanPosition> {
         let mut next = Some(from);
         let mut cost = 0;
-        while let Some(from) = next.filter(|_| cost < SAMPLE_KEYS) {
+        while cost < SAMPLE_KEYS
+            && let Some(from) = next
+        {
             let mut handles = Vec::new();
-            next = self.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+            next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
             for handle in handles {
-                cost += 1 + self.footprint(handle) / KEY_BYTES;
-                if let Some((_, found)) = self.find_by_handle(handle) {
-                    let name = self.key(found);
-                    names.push(name[..name.len().min(SAMPLED_NAME_MAX + 1)].to_vec());
-                }
+                cost += 1 + self.db.table.footprint(handle) / KEY_BYTES;
+                let name = self.db.table.key(handle);
+                names.push(name[..name.len().min(SAMPLED_NAME_MAX + 1)].to_vec());
             }
         }
         next
@@ -187,21 +209,22 @@ impl Db {
         cost: &mut usize,
     ) -> Option<ScanPosition> {
         let mut handles = Vec::new();
-        let next = self.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+        let next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
         for handle in handles {
-            let Some((_, found)) = self.find_by_handle(handle) else { continue };
-            let has_field_ttls =
-                matches!(self.value(found), ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
-            let has_ttl = has_field_ttls || self.metadata(found).expires_at_ms.is_some();
-            if !has_ttl || self.freshness(handle, now_ms) == Freshness::Expired {
+            let has_field_ttls = matches!(self.db.table.value(handle), ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
+            let has_ttl = has_field_ttls || self.db.table.metadata(handle).expires_at_ms.is_some();
+            if !has_ttl || self.db.table.freshness(handle, now_ms) == Freshness::Expired {
                 continue;
             }
-            if resent == Resent::Expiration && !has_field_ttls && self.key(found).len() <= INLINE_KEY_MAX {
+            if resent == Resent::Expiration
+                && !has_field_ttls
+                && self.db.table.key(handle).len() <= INLINE_KEY_MAX
+            {
                 // The record of an access has the expiration.
-                self.log_first_access(handle);
+                self.db.log_first_access(handle);
                 *cost += 1;
             } else {
-                let name = self.key(found).to_vec();
+                let name = self.db.table.key(handle).to_vec();
                 *cost += self.log_again(&name);
             }
         }
@@ -210,9 +233,9 @@ impl Db {
 
     /// Sends a key to its replicas as a whole, or its deletion if it does not exist. Returns its cost in keys.
     pub fn log_again(&mut self, name: &[u8]) -> usize {
-        let key = self.shard_map.key(name);
-        self.log_whole_key(&key);
-        1 + self.peek(&key).map_or(0, |found| self.footprint(self.handle(found)) / KEY_BYTES)
+        let key = self.db.table.shard_map.key(name);
+        self.db.log_whole_key(&key);
+        1 + self.db.table.peek(&key).map_or(0, |handle| self.db.table.footprint(handle) / KEY_BYTES)
     }
 
     /// Lists some entries of an outdated copy of a slot for its primary, and removes those without an exact digest.
@@ -226,13 +249,12 @@ impl Db {
         out: &mut Vec<KeyDigest>,
     ) -> Option<ScanPosition> {
         let mut handles = Vec::new();
-        let next = self.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+        let next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
         for handle in handles {
-            let Some((hashed, found)) = self.find_by_handle(handle) else { continue };
-            if let Some(EntryDigest::Exact(digest)) = self.entry_digest(found, seed, now_ms) {
-                out.push((self.key_of(handle).to_vec(), digest));
+            if let Some(EntryDigest::Exact(digest)) = EntryDigest::of(&self.db.table, handle, seed, now_ms) {
+                out.push((self.db.table.key(handle).to_vec(), digest));
             } else {
-                self.remove(hashed, found);
+                self.db.remove_entry(self.db.table.key_hash(handle), handle, Cause::Write);
             }
         }
         next

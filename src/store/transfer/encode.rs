@@ -1,13 +1,13 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
 use crate::attributes::{Attributes, Freshness};
-use crate::cpu;
-use crate::db::Db;
 use crate::entry::{self, EntryKind};
+use crate::eviction::s3fifo::S3Fifo;
 use crate::index::ScanPosition;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::Object;
+use crate::table::EntryTable;
 use crate::transfer::record::{BodyKind, EntryMeta, Record};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::Value;
@@ -21,58 +21,58 @@ pub const ENTRIES_PER_STEP: usize = 256;
 pub const BYTES_PER_STEP: usize = 256 * 1024;
 /// Entries that are located together, so that their cache misses overlap.
 const ENTRIES_PER_SCAN: usize = 32;
-/// Leading bytes of an entry that are prefetched.
-const PREFETCH_BYTES: usize = 256;
 
-impl Db {
+/// Encodes the entries of a database, and tracks the changed elements of its collections. It changes no key.
+pub(crate) struct EntryEncoder<'a> {
+    pub(crate) table: &'a mut EntryTable,
+    /// They count the bytes of a value, which a tracker changes.
+    pub(crate) queues: &'a mut S3Fifo,
+    /// The database's flag that its memory usage may have changed.
+    pub(crate) has_changed: &'a mut bool,
+}
+
+impl EntryEncoder<'_> {
     /// Sends about [`ENTRIES_PER_STEP`] entries of a slot from `from` on. Returns the next position, or `None` at
     /// the slot's end.
     pub(super) fn export_step(
-        &mut self,
+        &self,
         slot: Slot,
         mut from: ScanPosition,
         is_unchanged: impl Fn(&[u8]) -> bool,
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<ScanPosition> {
-        let local = self.shard_map.slot_in_shard(slot);
-        let mut handles = std::mem::take(&mut self.handle_buffer);
+        let local = self.table.shard_map.slot_in_shard(slot);
+        let mut handles = Vec::with_capacity(2 * ENTRIES_PER_SCAN);
         let mut entries = 0;
         let mut bytes = 0;
-        let next = loop {
+        loop {
             handles.clear();
-            let next = self.index.scan(local, from, ENTRIES_PER_SCAN, &mut handles);
+            let next = self.table.index.scan(local, from, ENTRIES_PER_SCAN, &mut handles);
             for &handle in &handles {
-                let cell = self.arena.cell(handle);
-                cpu::prefetch(&cell[..cell.len().min(PREFETCH_BYTES)]);
+                self.table.prefetch_entry(handle);
             }
-            let changed = handles.iter().filter(|&&handle| !is_unchanged(self.key_of(handle)));
-            bytes += changed.map(|&handle| self.export_entry(slot, handle, now_ms, out)).sum::<usize>();
+            for &handle in &handles {
+                if !is_unchanged(self.table.key(handle)) {
+                    bytes += self.export_entry(slot, handle, now_ms, out);
+                }
+            }
             entries += handles.len();
             match next {
                 Some(position) if entries < ENTRIES_PER_STEP && bytes < BYTES_PER_STEP => from = position,
-                next => break next,
+                next => return next,
             }
-        };
-        self.handle_buffer = handles;
-        next
+        }
     }
 
     /// Sends one entry, or its absence if it has expired: the target may have an older value. A large collection is
     /// only queued. Returns the size of the value.
-    pub(super) fn export_entry(
-        &self,
-        slot: Slot,
-        handle: Handle,
-        now_ms: u64,
-        out: &mut SendBuffer,
-    ) -> usize {
-        let object = self.object_of(self.arena.cell(handle));
-        if object.is_none_or(|object| !rdb::needs_parts(&object.value)) {
+    fn export_entry(&self, slot: Slot, handle: Handle, now_ms: u64, out: &mut SendBuffer) -> usize {
+        if !self.table.object_value(handle).is_some_and(rdb::needs_parts) {
             return self.export_whole(slot, handle, now_ms, out);
         }
         out.entries += 1;
-        let key = self.key_of(handle);
+        let key = self.table.key(handle);
         if !out.large_keys.iter().any(|known| **known == *key) {
             out.large_keys.push_back(key.into());
         }
@@ -80,25 +80,26 @@ impl Db {
     }
 
     /// Sends one entry, or its absence if it has expired. Returns the size of the value.
-    pub(crate) fn export_whole(
+    pub(super) fn export_whole(
         &self,
         slot: Slot,
         handle: Handle,
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> usize {
-        let key = self.key_of(handle);
+        let key = self.table.key(handle);
         let Some(meta) = self.entry_meta(handle, now_ms) else {
             out.push_absent(key, slot);
             return 0;
         };
         out.entries += 1;
-        let attributes = self.attributes_at(handle);
+        let attributes = self.table.attributes(handle);
         if let Some((meta, value)) = self.inline_value(handle, meta) {
             Record::Entry { meta, attributes, key, value }.encode_into(out.records_mut());
             return value.len();
         }
-        let Object { value, .. } = self.objects.existing(entry::object_number(self.arena.cell(handle)));
+        let Object { value, .. } =
+            self.table.objects.existing(entry::object_number(self.table.arena.cell(handle)));
         let (body, value) = match (value, value.packed()) {
             (Value::Str(value), _) => (BodyKind::String, value.clone()),
             (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
@@ -112,8 +113,8 @@ impl Db {
 
     /// The value of an entry that has no object, and the entry's metadata with the format of the value.
     #[inline]
-    pub(crate) fn inline_value(&self, handle: Handle, meta: EntryMeta) -> Option<(EntryMeta, &[u8])> {
-        let bytes = self.arena.cell(handle);
+    pub(super) fn inline_value(&self, handle: Handle, meta: EntryMeta) -> Option<(EntryMeta, &[u8])> {
+        let bytes = self.table.arena.cell(handle);
         match entry::kind(bytes) {
             EntryKind::Inline => Some((meta, entry::payload(bytes))),
             EntryKind::Packed => {
@@ -126,10 +127,10 @@ impl Db {
 
     /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.
     #[inline]
-    pub(crate) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
-        let bytes = self.arena.cell(handle);
-        let expires_at_ms = self.handle_expires_at_ms(handle);
-        if self.freshness(handle, now_ms) == Freshness::Expired {
+    pub(super) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
+        let bytes = self.table.arena.cell(handle);
+        let expires_at_ms = self.table.expires_at_ms(handle);
+        if self.table.freshness(handle, now_ms) == Freshness::Expired {
             return None;
         }
         Some(EntryMeta {
@@ -151,13 +152,13 @@ impl Db {
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<rdb::PartStart> {
-        let found = self.peek_unexpired(key, now_ms);
-        let meta = found.and_then(|found| self.entry_meta(self.handle(found), now_ms));
+        let meta = self.table.peek(key).and_then(|handle| self.entry_meta(handle, now_ms));
         let mut part = Vec::new();
         let is_first = from.is_none();
         let encode = |value: &mut Value| {
-            (!is_first && value.packed().is_none() || rdb::needs_parts(value))
-                .then(|| rdb::encode_part(value, from, &mut part))
+            // A collection that has shrunk since its first part is completed in parts all the same.
+            let is_in_parts = !is_first && value.packed().is_none() || rdb::needs_parts(value);
+            if is_in_parts { Some(rdb::encode_part(value, from, &mut part)) } else { None }
         };
         let next = self.with_object(key, now_ms, encode).flatten();
         let (Some(meta), Some(next)) = (meta, next) else {
@@ -170,19 +171,19 @@ impl Db {
     }
 
     /// Runs `with` on the value of a key if it is an object.
-    pub(crate) fn with_object<R>(
+    pub(super) fn with_object<R>(
         &mut self,
         key: &Key<'_>,
         now_ms: u64,
         with: impl FnOnce(&mut Value) -> R,
     ) -> Option<R> {
-        let found = self.peek_unexpired(key, now_ms)?;
-        let bytes = self.arena.cell(self.handle(found));
-        let number = (entry::kind(bytes) == EntryKind::Object).then(|| entry::object_number(bytes))?;
-        let (result, before, after) = self.objects.edit(number, |object| with(&mut object.value))?;
+        let handle = self.table.peek_unexpired(key, now_ms)?;
+        let number = self.table.object_number(handle)?;
+        let (result, before, after) = self.table.objects.edit(number, |object| with(&mut object.value))?;
+        // The names that a tracker records count as memory of the value.
         if before != after {
-            self.has_changed = true;
-            self.queues.resized(&self.arena, self.handle(found), before, after);
+            *self.has_changed = true;
+            self.queues.resized(&self.table.arena, handle, before, after);
         }
         Some(result)
     }
@@ -198,7 +199,10 @@ impl Db {
     /// Stops tracking a collection's changes.
     pub(super) fn stop_tracking(&mut self, key: &Key<'_>, tracker: TrackerId) {
         self.with_object(key, 0, |value| {
-            value.changed_len(tracker).map(|_| value.stop_tracking(Tracker::Copy))
+            // The value may have been replaced, and a later copy may track the new one.
+            if value.changed_len(tracker).is_some() {
+                value.stop_tracking(Tracker::Copy);
+            }
         });
     }
 
@@ -214,7 +218,7 @@ impl Db {
 
     /// Sends changed elements of a tracked collection if there are at least `least`. Returns the amount sent and
     /// the number of changes left; `None` if the collection is no longer tracked.
-    pub(crate) fn export_delta(
+    pub(super) fn export_delta(
         &mut self,
         key: &Key<'_>,
         tracker: TrackerId,
@@ -228,8 +232,8 @@ impl Db {
         }
         let mut changes = Vec::new();
         self.with_object(key, now_ms, |value| rdb::encode_delta(value, tracker, &mut changes))?;
-        let found = self.peek_unexpired(key, now_ms)?;
-        let meta = self.entry_meta(self.handle(found), now_ms)?;
+        let handle = self.table.peek_unexpired(key, now_ms)?;
+        let meta = self.entry_meta(handle, now_ms)?;
         let meta = EntryMeta { body: BodyKind::DeltaOf, ..meta };
         let bytes = changes.len();
         out.push_shared(key.bytes, key.slot, meta, Attributes::default(), changes.into());
@@ -238,18 +242,11 @@ impl Db {
         Some((PartSize { elements: changed.saturating_sub(left), bytes }, left))
     }
 
-    /// Memory of a value that is an object in bytes; 0 for any other.
-    pub(super) fn object_bytes(&self, key: &Key<'_>, now_ms: u64) -> usize {
-        let found = self.peek_unexpired(key, now_ms);
-        let object = found.and_then(|found| self.object_of(self.arena.cell(self.handle(found))));
-        object.map_or(0, |object| object.value.heap_bytes())
-    }
-
     /// Sends the current state of a key: its entry, or its absence.
     pub(super) fn export_key(&self, key: &Key<'_>, now_ms: u64, out: &mut SendBuffer) {
-        match self.peek_unexpired(key, now_ms) {
-            Some(found) => {
-                self.export_entry(key.slot, self.handle(found), now_ms, out);
+        match self.table.peek_unexpired(key, now_ms) {
+            Some(handle) => {
+                self.export_entry(key.slot, handle, now_ms, out);
             }
             None => out.push_absent(key.bytes, key.slot),
         }

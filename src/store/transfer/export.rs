@@ -30,7 +30,7 @@ use crate::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_D
 use crate::transfer::log::{SealCost, UNIT_BYTES_MAX};
 use crate::transfer::record::Record;
 use crate::transfer::send_buffer::SendBuffer;
-use crate::value::ValueType;
+use crate::value::Value;
 use crate::value::digest::of_bytes;
 use crate::value::dirty_elements::TrackerId;
 use crate::value::rdb::{self, PartSize};
@@ -111,8 +111,13 @@ impl SlotExport {
             if local_slots.clone().next().is_none() {
                 continue;
             }
-            let Some(set) = keyspace.lock(shard).db(MIGRATION_DB).open_dirty_keys(local_slots, max_bytes)
-            else {
+            let slot_count = shard_map.of_shard(shard).slots_per_shard();
+            let set = keyspace.lock(shard).db(MIGRATION_DB).observers_mut().open_dirty_keys(
+                local_slots,
+                slot_count,
+                max_bytes,
+            );
+            let Some(set) = set else {
                 export.end(keyspace);
                 return None;
             };
@@ -137,13 +142,15 @@ impl SlotExport {
         let key = keyspace.map_of(self.database).key(name);
         let mut shard = keyspace.lock(key.shard);
         let db = shard.db(MIGRATION_DB);
-        let Some(found) = db.peek_unexpired(&key, now_ms) else { return out.push_absent(name, key.slot) };
+        let Some(handle) = db.table.peek_unexpired(&key, now_ms) else {
+            return out.push_absent(name, key.slot);
+        };
         if self.unchanged.len() < UNCHANGED_KEYS_MAX
-            && db.entry_digest(found, seed, now_ms) == Some(EntryDigest::Exact(digest))
+            && EntryDigest::of(&db.table, handle, seed, now_ms) == Some(EntryDigest::Exact(digest))
         {
             self.seed = seed;
             self.unchanged.insert(of_bytes(seed, 0, name));
-            if let expires_at_ms @ Some(_) = db.expires_at_ms(found) {
+            if let expires_at_ms @ Some(_) = db.table.expires_at_ms(handle) {
                 Record::Expiry { key: name, expires_at_ms }.encode_into(out.records_mut());
             }
         }
@@ -162,7 +169,8 @@ impl SlotExport {
                 let is_unchanged = |key: &[u8]| {
                     !self.unchanged.is_empty() && self.unchanged.contains(&of_bytes(self.seed, 0, key))
                 };
-                let next = db.and_then(|db| db.export_step(slot, self.position, is_unchanged, now_ms, out));
+                let next = db
+                    .and_then(|db| db.encoder().export_step(slot, self.position, is_unchanged, now_ms, out));
                 self.position = next.unwrap_or_default();
                 if next.is_none() {
                     self.unscanned.pop_front();
@@ -182,28 +190,33 @@ impl SlotExport {
     /// Sends the next part of a large collection and returns its shard; `None` if no collection waits. If its
     /// changes are no longer tracked, the collection is left to the dirty keys.
     fn part_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> Option<usize> {
-        let next = || self.large_keys.pop_front();
-        let PartialSend { key: name, from, has_changed } = self.partial_send.take().or_else(next)?;
+        let PartialSend { key: name, from, has_changed } = match self.partial_send.take() {
+            Some(begun) => begun,
+            None => self.large_keys.pop_front()?,
+        };
         let key = keyspace.map_of(self.database).key(&name);
         let mut shard = keyspace.lock(key.shard);
         let Some(db) = shard.existing_db_mut(MIGRATION_DB) else { return Some(key.shard) };
         let is_lost = match self.tracked.get(&name) {
-            Some(&tracker) => db.export_delta(&key, tracker, 1, now_ms, out).is_none(),
+            // Changes go before the next part. For a list, they also bring the next chunks.
+            Some(&tracker) => db.encoder().export_delta(&key, tracker, 1, now_ms, out).is_none(),
             None if from.is_some() => true,
             None => {
-                self.tracked.extend(db.track_changes(&key, now_ms).map(|tracker| (name.clone(), tracker)));
+                if let Some(tracker) = db.encoder().track_changes(&key, now_ms) {
+                    self.tracked.insert(name.clone(), tracker);
+                }
                 false
             }
         };
         if is_lost {
             self.tracked.remove(&name);
-            self.restarted_bytes += db.object_bytes(&key, now_ms) as u64;
+            self.restarted_bytes += db.table.object_bytes(&key, now_ms) as u64;
             // A change makes the key dirty, but the end of its TTL does not.
-            if db.peek_unexpired(&key, now_ms).is_none() {
+            if db.table.peek_unexpired(&key, now_ms).is_none() {
                 out.push_absent(key.bytes, key.slot);
             }
         } else {
-            let next = db.export_part(&key, from, now_ms, out);
+            let next = db.encoder().export_part(&key, from, now_ms, out);
             self.partial_send =
                 next.map(|from| PartialSend { key: name.clone(), from: Some(from), has_changed });
             let tracked_max = if has_changed { TRACKED_CHANGING_MAX } else { TRACKED_COLLECTIONS_MAX };
@@ -211,7 +224,7 @@ impl SlotExport {
                 && self.tracked.len() > tracked_max
                 && let Some(tracker) = self.tracked.remove(&name)
             {
-                db.stop_tracking(&key, tracker);
+                db.encoder().stop_tracking(&key, tracker);
             }
         }
         Some(key.shard)
@@ -225,7 +238,7 @@ impl SlotExport {
         self.last_checked = name.clone();
         let key = keyspace.map_of(self.database).key(&self.last_checked);
         if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
-            db.export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
+            db.encoder().export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
         }
     }
 
@@ -255,7 +268,7 @@ impl SlotExport {
         out: &mut SendBuffer,
     ) -> usize {
         let mut shard = keyspace.lock(number);
-        match shard.existing_db_mut(MIGRATION_DB).filter(|db| db.dirty_keys_len(set) > waiting) {
+        match shard.existing_db_mut(MIGRATION_DB).filter(|db| db.observers.dirty_keys_len(set) > waiting) {
             Some(db) => self.export_changes(db, number, set, now_ms, out),
             None => 0,
         }
@@ -270,13 +283,14 @@ impl SlotExport {
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> usize {
-        let changes = db.take_dirty_keys(set, CHANGES_PER_STEP);
-        let shard_map = &db.shard_map.clone();
+        let changes = db.observers_mut().take_dirty_keys(set, CHANGES_PER_STEP);
+        let shard_map = &db.table.shard_map.clone();
         if changes.flushed || changes.overflowed {
+            // The target clears these slots, so it no longer has the keys that the scan would leave out.
             self.unchanged.clear();
             self.stop_tracking(db, |key| key.shard == number);
             self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
-            let slots = db.dirty_keys_slots(set).filter_map(|slot| shard_map.slot_at(number, slot));
+            let slots = db.observers.dirty_keys_slots(set).filter_map(|slot| shard_map.slot_at(number, slot));
             for slot in slots {
                 Record::Clear { slot }.encode_into(out.records_mut());
                 if changes.overflowed {
@@ -289,29 +303,38 @@ impl SlotExport {
         let mut elements = PartSize::default();
         for name in &changes.keys {
             let key = shard_map.key(name);
-            let tracked = self.tracked.get(name).copied().filter(|_| !elements.is_full());
-            // A dirty key with no changed elements may still have a new expiration.
-            match tracked.map(|tracker| db.export_delta(&key, tracker, 0, now_ms, out)) {
-                None if self.tracked.contains_key(name) => db.put_back_dirty_key(set, name),
-                Some(Some((taken, left))) => {
+            let delta = match self.tracked.get(name) {
+                // This step has sent enough elements, so the collection waits for the next one.
+                Some(_) if elements.is_full() => {
+                    db.observers_mut().put_back_dirty_key(set, name);
+                    continue;
+                }
+                // A dirty key with no changed elements may still have a new expiration.
+                Some(&tracker) => db.encoder().export_delta(&key, tracker, 0, now_ms, out),
+                None => None,
+            };
+            match delta {
+                Some((taken, left)) => {
                     elements = elements.plus(taken);
                     if left == 0 {
                         keys += 1;
                     } else {
-                        db.put_back_dirty_key(set, name);
+                        db.observers_mut().put_back_dirty_key(set, name);
                     }
                 }
-                None | Some(None) => {
+                // The key has no tracker, or has lost it, so it is sent from the start.
+                None => {
                     keys += 1;
                     self.tracked.remove(name);
                     self.abandon_partial_send(db, |partial| *partial == **name, now_ms);
                     if !self.defer(db, &key, now_ms) {
-                        db.export_key(&key, now_ms, out);
+                        db.encoder().export_key(&key, now_ms, out);
                     }
                 }
             }
         }
         self.queue_large_keys(out, true);
+        // The caller takes 0 for the end of all changes, and a flush alone has no keys.
         (keys + elements.elements).max(1)
     }
 
@@ -322,13 +345,13 @@ impl SlotExport {
 
     /// Returns whether the log will send a key.
     fn defer(&mut self, db: &Db, key: &Key<'_>, now_ms: u64) -> bool {
-        let is_string = |found| db.value_type(found) == ValueType::String && !db.is_inline(found);
+        let is_string = |handle| matches!(db.table.object_value(handle), Some(Value::Str(_)));
         if self.deferrable_bytes > 0
-            && db.peek(key).is_some_and(is_string)
+            && db.table.peek(key).is_some_and(is_string)
             && self.deferred.insert(key.bytes.into())
         {
             self.deferrable_bytes =
-                self.deferrable_bytes.saturating_sub(db.object_bytes(key, now_ms) + key.bytes.len());
+                self.deferrable_bytes.saturating_sub(db.table.object_bytes(key, now_ms) + key.bytes.len());
         }
         self.deferred.contains(key.bytes)
     }
@@ -351,17 +374,17 @@ impl SlotExport {
         let db = shard.db(MIGRATION_DB);
         for _ in 0..LAST_STEPS_MAX {
             // Large collections are sent in parts, and until then their changes are recorded.
-            if self.is_scanning() || db.dirty_keys_len(set) == 0 {
+            if self.is_scanning() || db.observers.dirty_keys_len(set) == 0 {
                 break;
             }
             self.export_changes(db, number, set, now_ms, out);
         }
-        if self.is_scanning() || db.dirty_keys_len(set) > 0 {
+        if self.is_scanning() || db.observers.dirty_keys_len(set) > 0 {
             return None;
         }
-        let slots: Vec<LocalSlot> = db.dirty_keys_slots(set).collect();
+        let slots: Vec<LocalSlot> = db.observers.dirty_keys_slots(set).collect();
         self.stop_tracking(db, |key| key.shard == number);
-        db.close_dirty_keys(set);
+        db.observers_mut().close_dirty_keys(set);
         self.dirty_keys.remove(at);
         self.next_shard = 0;
         // The copy has all changes until now, so they must not be in the same block as the next ones.
@@ -376,21 +399,21 @@ impl SlotExport {
 
     /// Stops tracking the collections that `is_meant` selects.
     fn stop_tracking(&mut self, db: &mut Db, is_meant: impl Fn(&Key<'_>) -> bool) {
-        let shard_map = db.shard_map.clone();
-        self.tracked.retain(|name, tracker| {
-            let key = shard_map.key(name);
-            let is_over = is_meant(&key);
-            if is_over {
-                db.stop_tracking(&key, *tracker);
+        let shard_map = db.table.shard_map.clone();
+        for (name, tracker) in std::mem::take(&mut self.tracked) {
+            let key = shard_map.key(&name);
+            if is_meant(&key) {
+                db.encoder().stop_tracking(&key, tracker);
+            } else {
+                self.tracked.insert(name, tracker);
             }
-            !is_over
-        });
+        }
     }
 
     /// Stops sending the current collection in parts if `is_lost` returns true for its key.
     fn abandon_partial_send(&mut self, db: &Db, is_lost: impl Fn(&[u8]) -> bool, now_ms: u64) {
         if let Some(PartialSend { key, .. }) = self.partial_send.take_if(|partial| is_lost(&partial.key)) {
-            self.restarted_bytes += db.object_bytes(&db.shard_map.key(&key), now_ms) as u64;
+            self.restarted_bytes += db.table.object_bytes(&db.table.shard_map.key(&key), now_ms) as u64;
         }
     }
 
@@ -426,14 +449,17 @@ impl SlotExport {
     /// Number of dirty keys and of changed elements in tracked collections.
     pub fn changes_left(&self, keyspace: &Keyspace) -> usize {
         let keys = |&(shard, set): &(usize, DirtyKeysId)| {
-            keyspace.lock(shard).existing_db_mut(MIGRATION_DB).map_or(0, |db| db.dirty_keys_len(set))
+            keyspace
+                .lock(shard)
+                .existing_db_mut(MIGRATION_DB)
+                .map_or(0, |db| db.observers.dirty_keys_len(set))
         };
         let elements = |name: &[u8], tracker: TrackerId| {
             let key = keyspace.map_of(self.database).key(name);
             let mut shard = keyspace.lock(key.shard);
             shard
                 .existing_db_mut(MIGRATION_DB)
-                .and_then(|db| db.changed_elements(&key, tracker, 0))
+                .and_then(|db| db.encoder().changed_elements(&key, tracker, 0))
                 .unwrap_or(0)
         };
         self.dirty_keys.iter().map(keys).sum::<usize>()
@@ -450,11 +476,11 @@ impl SlotExport {
         for (name, tracker) in self.tracked {
             let key = keyspace.map_of(self.database).key(&name);
             if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
-                db.stop_tracking(&key, tracker);
+                db.encoder().stop_tracking(&key, tracker);
             }
         }
         for (shard, set) in self.dirty_keys {
-            keyspace.lock(shard).db(MIGRATION_DB).close_dirty_keys(set);
+            keyspace.lock(shard).db(MIGRATION_DB).observers_mut().close_dirty_keys(set);
         }
     }
 }

@@ -13,12 +13,12 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
+use crate::db::put::NewValue;
 use crate::db::{Db, Found};
-use crate::entry::{self, Metadata, Queue};
+use crate::entry::Metadata;
 use crate::key::Key;
 use crate::keyspace::{Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
-use crate::put::NewValue;
 use crate::transfer::dirty_keys::MIGRATION_DB;
 use crate::transfer::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError};
 use crate::transfer::slots::PURGED_PER_STEP;
@@ -262,6 +262,7 @@ impl SlotImport {
     /// of 0 means that the first record needs another call.
     pub fn apply(&mut self, keyspace: &Keyspace, records: &[u8], now_ms: u64) -> Result<usize, ImportError> {
         let (record, length) = Record::decode(records)?;
+        // The parts of an entry are consecutive, so any other record ends an unfinished one.
         let unfinished = self.partial_entry.take();
         match record {
             Record::Entry { meta, key, value, .. } if !meta.body.is_whole() => {
@@ -276,7 +277,13 @@ impl SlotImport {
             }
             Record::Clear { slot } => {
                 let shard_map = keyspace.map_of(self.database);
-                self.partial_collection.take_if(|partial| shard_map.slot_of(&partial.key) == slot);
+                if self
+                    .partial_collection
+                    .as_ref()
+                    .is_some_and(|partial| shard_map.slot_of(&partial.key) == slot)
+                {
+                    self.partial_collection = None;
+                }
                 self.check_hidden(keyspace, slot)?;
                 Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) { length } else { 0 })
             }
@@ -301,7 +308,7 @@ impl SlotImport {
     fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ImportError> {
         let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
-        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.is_hidden(local));
+        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.observers.is_hidden(local));
         if hidden { self.check_importing(slot) } else { Err(ImportError::UnexpectedSlot(slot)) }
     }
 
@@ -341,7 +348,7 @@ impl SlotImport {
             ImportedEntry { meta, attributes: attributes.as_attributes(), value: NewValue::Decoded(value) };
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        shard.db(MIGRATION_DB).put_imported(&key, Some(entry), now_ms)
+        HiddenKey::new(shard.db(MIGRATION_DB), &key)?.put(Some(entry), now_ms)
     }
 
     /// Appends a part of a large collection, and stores the collection once it is complete. A record of changed
@@ -374,12 +381,14 @@ impl SlotImport {
         }
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        shard.db(MIGRATION_DB).put_imported(key, non_empty_collection(meta, value), now_ms)
+        HiddenKey::new(shard.db(MIGRATION_DB), key)?.put(non_empty_collection(meta, value), now_ms)
     }
 
     /// Drops the parts of a key that now arrives whole.
     fn discard_parts(&mut self, key: &Key<'_>) {
-        self.partial_collection.take_if(|partial| *partial.key == *key.bytes);
+        if self.partial_collection.as_ref().is_some_and(|partial| *partial.key == *key.bytes) {
+            self.partial_collection = None;
+        }
     }
 
     /// Takes the keys that the source must resend as a whole, once for each change that could not be applied. They
@@ -410,18 +419,19 @@ impl SlotImport {
         }
         keyspace.evict_for_import(key.shard, room)?;
         let mut shard = keyspace.lock(key.shard);
-        let taken = shard.db(MIGRATION_DB).take_importing_value(key)?;
+        let taken = HiddenKey::new(shard.db(MIGRATION_DB), key)?.take_value();
         // The lock stays taken: clients may read the copy, and must not see the entry without its value.
         let value = match taken {
             Some(mut value) => apply(self, &mut value)?.then_some(value),
             None => None,
         };
+        // A copy that does not match its changes is removed, until the source has sent the whole key.
         if value.is_none() {
             self.lost_keys.push(key.into());
         }
         let imported = value.and_then(|value| non_empty_collection(meta, value));
 
-        shard.db(MIGRATION_DB).put_imported(key, imported, now_ms)
+        HiddenKey::new(shard.db(MIGRATION_DB), key)?.put(imported, now_ms)
     }
 
     /// Decodes short changes from the start of `records`, within the bounds and as long as they belong to one
@@ -435,6 +445,7 @@ impl SlotImport {
         while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
             // The next call handles a record of another kind first.
             let Ok((record, length)) = Record::decode(&records[done..]) else { break };
+            // Such a patch must begin a call of its own, so that the caller sees it in `is_long_step`.
             if !is_long && is_long_patch(&record) {
                 break;
             }
@@ -472,14 +483,15 @@ impl SlotImport {
         let mut guard = keyspace.lock(shard);
         let db = guard.db(MIGRATION_DB);
         for (key, change) in batch.changes {
+            let target = HiddenKey::new(db, &key)?;
             let is_applied = match change {
                 ImportedChange::Entry(entry) => {
                     self.entries += 1;
-                    db.put_imported(&key, Some(entry), now_ms).map(|()| true)
+                    target.put(Some(entry), now_ms).map(|()| true)
                 }
-                ImportedChange::Absent => db.put_imported(&key, None, now_ms).map(|()| true),
-                ImportedChange::Patch { offset, bytes } => db.patch_imported(&key, offset, bytes, now_ms),
-                ImportedChange::Expiry(expires_at_ms) => db.set_imported_expiry(&key, expires_at_ms, now_ms),
+                ImportedChange::Absent => target.put(None, now_ms).map(|()| true),
+                ImportedChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
+                ImportedChange::Expiry(expires_at_ms) => target.set_expiry(expires_at_ms, now_ms),
             }?;
             if !is_applied {
                 self.lost_keys.push(LostKey::from(&key));
@@ -518,108 +530,73 @@ impl SlotImport {
     }
 }
 
-impl Db {
-    /// Takes the value of a key out of a hidden slot; `None` if the key does not exist.
-    fn take_importing_value(&mut self, key: &Key<'_>) -> Result<Option<Value>, ImportError> {
-        if !self.is_hidden(key.hashed.slot) {
+/// A key of a hidden slot in a locked database. Records change nothing else.
+struct HiddenKey<'a> {
+    db: &'a mut Db,
+    key: &'a Key<'a>,
+}
+
+impl<'a> HiddenKey<'a> {
+    /// Fails unless the slot is hidden. The node may have become its owner since the record was decoded.
+    fn new(db: &'a mut Db, key: &'a Key<'a>) -> Result<Self, ImportError> {
+        if !db.observers.is_hidden(key.hashed.slot) {
             return Err(ImportError::UnexpectedSlot(key.slot));
         }
-        let found = self.peek(key);
-        Ok(found.map(|found| self.take_value(found).unwrap_or_else(|| self.copy_value(found))))
+        Ok(Self { db, key })
     }
 
-    /// Stores an imported value, or removes the key. Fails unless the slot is hidden.
-    fn put_imported(
-        &mut self,
-        key: &Key<'_>,
-        imported: Option<ImportedEntry<'_>>,
-        now_ms: u64,
-    ) -> Result<(), ImportError> {
-        if !self.is_hidden(key.hashed.slot) {
-            return Err(ImportError::UnexpectedSlot(key.slot));
-        }
-        let found = self.peek(key);
+    /// Takes the value out of the entry; `None` if the key does not exist.
+    fn take_value(self) -> Option<Value> {
+        let Self { db, key } = self;
+        let found = db.peek(key)?;
+        Some(db.take_value(found).unwrap_or_else(|| db.copy_value(found)))
+    }
+
+    /// Stores an imported value, or removes the key.
+    fn put(self, imported: Option<ImportedEntry<'_>>, now_ms: u64) -> Result<(), ImportError> {
+        let Self { db, key } = self;
+        let found = db.peek(key);
         let is_live = |ImportedEntry { meta, attributes, .. }: &ImportedEntry<'_>| {
             Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms) != Freshness::Expired
         };
         // The next change from a primary may prolong the TTL, so a replica removes expired keys late.
-        let live = imported.filter(|entry| is_live(entry) || self.is_followed(key.hashed.slot));
+        let live = imported.filter(|entry| is_live(entry) || db.observers.is_followed(key.hashed.slot));
         let Some(ImportedEntry { meta, attributes, value }) = live else {
             if let Some(found) = found {
-                self.remove(key.hashed, found);
+                db.remove(key.hashed, found);
             }
             return Ok(());
         };
         let metadata = Metadata { expires_at_ms: meta.expires_at_ms, raw: meta.raw, attributes };
         // Most entries are replaced in their cell, so the next look-up need not search the index.
-        let key =
-            &Key { probable_entry: found.map_or(key.probable_entry, |found| self.handle(found)), ..*key };
-        self.put(key, found, value, metadata, now_ms)?;
-        self.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
+        let key = &Key { probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)), ..*key };
+        db.put(key, found, value, metadata, now_ms)?;
+        db.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
         Ok(())
     }
 
     /// Writes bytes into an imported string. Returns false if the key is no string of at least `offset` bytes.
-    /// Fails unless the slot is hidden.
-    fn patch_imported(
-        &mut self,
-        key: &Key<'_>,
-        offset: usize,
-        bytes: &[u8],
-        now_ms: u64,
-    ) -> Result<bool, ImportError> {
-        if !self.is_hidden(key.hashed.slot) {
-            return Err(ImportError::UnexpectedSlot(key.slot));
-        }
-        let is_string = |found: &Found| self.value_type(*found) == ValueType::String;
-        let Some(found) = self.peek(key).filter(is_string) else { return Ok(false) };
-        if self.string(found).len() < offset {
+    ///
+    fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ImportError> {
+        let Self { db, key } = self;
+        let is_string = |found: &Found| db.value_type(*found) == ValueType::String;
+        let Some(found) = db.peek(key).filter(is_string) else { return Ok(false) };
+        if db.string(found).len() < offset {
             return Ok(false);
         }
-        self.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
+        db.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
         Ok(true)
     }
 
-    /// Counts an access to an imported entry, and sets its expiration. Returns false if the key does not exist. Fails
-    /// unless the slot is hidden.
-    fn set_imported_expiry(
-        &mut self,
-        key: &Key<'_>,
-        expires_at_ms: Option<u64>,
-        now_ms: u64,
-    ) -> Result<bool, ImportError> {
-        if !self.is_hidden(key.hashed.slot) {
-            return Err(ImportError::UnexpectedSlot(key.slot));
-        }
-        let Some(found) = self.peek(key) else { return Ok(false) };
-        self.touch(found, now_ms);
-        if self.expires_at_ms(found) != expires_at_ms {
-            self.set_expiry(key, found, expires_at_ms)?;
+    /// Counts an access to an imported entry, and sets its expiration. Returns false if the key does not exist.
+    fn set_expiry(self, expires_at_ms: Option<u64>, now_ms: u64) -> Result<bool, ImportError> {
+        let Self { db, key } = self;
+        let Some(found) = db.peek(key) else { return Ok(false) };
+        db.touch(found, now_ms);
+        if db.expires_at_ms(found) != expires_at_ms {
+            db.set_expiry(key, found, expires_at_ms)?;
         }
         Ok(true)
-    }
-
-    /// Restores the queue, frequency and last access that an entry had elsewhere.
-    pub(crate) fn restore_access_stats(
-        &mut self,
-        key: &Key<'_>,
-        queue: Queue,
-        frequency: u8,
-        access_clock: u16,
-    ) {
-        let Some(found) = self.peek(key) else { return };
-        let handle = self.handle(found);
-        let cell = self.arena.cell_mut(handle);
-        entry::set_access_clock(cell, access_clock);
-        // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
-        let was_accessed = queue == Queue::Main && entry::queue(cell) == Queue::None;
-        entry::set_frequency(cell, frequency.max(u8::from(was_accessed)));
-        if queue == Queue::Main && entry::queue(cell) == Queue::Small {
-            self.has_changed = true;
-            let bytes = self.footprint(handle);
-            self.queues.remove(&mut self.arena, handle, bytes);
-            self.queues.push(&mut self.arena, Queue::Main, handle, bytes);
-        }
     }
 }
 

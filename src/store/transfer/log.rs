@@ -65,8 +65,6 @@ pub struct ReplicationLog {
     pub(super) seal_cost: SealCost,
     /// Sealed blocks since the last one that ended a unit.
     pub(super) unit_blocks: usize,
-    /// The part of a string that the next change affects, although it replaces the entry: offset and length.
-    pub(super) next_patch: Option<(usize, usize)>,
     sealed: VecDeque<Arc<Block>>,
     sealed_bytes: usize,
     /// The part of `sealed_bytes` that is shared with values of the store.
@@ -89,7 +87,6 @@ impl ReplicationLog {
             listed_bytes: 0,
             seal_cost: SealCost::Low,
             unit_blocks: 0,
-            next_patch: None,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
             shared_bytes: 0,
@@ -115,7 +112,7 @@ impl ReplicationLog {
 
     /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
     #[inline]
-    pub(super) fn prefetch(&self, slot: LocalSlot) {
+    pub(crate) fn prefetch(&self, slot: LocalSlot) {
         if let Some(slot) = self.slots.get(slot.index()) {
             cpu::prefetch_start(slot);
         }
@@ -126,11 +123,13 @@ impl ReplicationLog {
 
     /// Records that a logged slot changes.
     pub(super) fn mark_changed(&mut self, slot: LocalSlot) {
+        debug_assert!(self.has_slot(slot), "the mark would add the slot to the log");
         self.slots[slot.index()] = self.open_block;
     }
 
     /// Logs the changes of a slot from now on.
     pub(super) fn add_slot(&mut self, slot: LocalSlot) {
+        // A slot with another replica keeps its last change, for which replies may still wait.
         if !self.has_slot(slot) {
             self.slots[slot.index()] = UNCHANGED | (self.open_block - 1);
         }
@@ -220,9 +219,13 @@ impl ReplicationLog {
             match piece {
                 Piece::Records(record) => put_frame(slot, &mut self.records, |out| out.extend(record)),
                 Piece::Shared(entry, _) if entry.bytes() <= PART_BYTES => {
-                    put_frame(slot, &mut self.records, |out| _ = entry.encode_into(0, out));
+                    put_frame(slot, &mut self.records, |out| {
+                        let next = entry.encode_into(0, out);
+                        debug_assert_eq!(next, None, "the entry fits into one record");
+                    });
                 }
                 Piece::Shared(entry, _) => {
+                    // The earlier records become a segment first, so that the changes stay in order.
                     self.segment_bytes += self.records.len() + entry.bytes();
                     let frames = Segment::Frames(self.take_records());
                     self.segments.extend([frames, Segment::LongEntry(slot, Box::new(entry))]);
@@ -239,6 +242,8 @@ impl ReplicationLog {
             segments.reserve_exact(1);
             segments.push(Segment::Frames(self.take_records()));
         }
+        // `blocks_from` finds a block by its distance from the end.
+        debug_assert!(self.sealed.back().is_none_or(|last| last.number + 1 == self.open_block));
         let block = Arc::new(Block { number: self.open_block, segments, ends_unit });
         self.open_block += 1;
         self.segment_bytes = 0;
@@ -248,6 +253,7 @@ impl ReplicationLog {
         self.shared_bytes += block.shared_bytes();
         self.longest_bytes = self.longest_bytes.max(block.bytes());
         self.sealed.push_back(Arc::clone(&block));
+        // The new block always stays, or a replica that has kept up would lose its copies, too.
         while self.backlog_bytes() > sealed_bytes_max && self.sealed.len() > 1 {
             self.drop_oldest_block();
         }
@@ -255,6 +261,7 @@ impl ReplicationLog {
     }
 
     fn take_records(&mut self) -> Bytes {
+        // A large buffer goes with its block, which saves the copy. A small one is reused without growing again.
         if self.records.capacity() > RETAINED_BYTES_MAX {
             let mut records = std::mem::take(&mut self.records);
             records.shrink_to_fit();
@@ -269,6 +276,7 @@ impl ReplicationLog {
         if let Some(block) = self.sealed.pop_front() {
             self.sealed_bytes -= block.bytes();
             self.shared_bytes -= block.shared_bytes();
+            // The longest block may be gone. A bound needs no search among the others.
             self.longest_bytes = self.longest_bytes.min(self.sealed_bytes);
         }
     }
@@ -301,6 +309,7 @@ impl ReplicationLog {
         self.shared_bytes = 0;
         self.longest_bytes = 0;
         self.unit_blocks = 0;
+        // The number is skipped, so even a replica that had all sealed blocks notices the loss.
         self.open_block += 1;
     }
 
@@ -314,6 +323,7 @@ impl ReplicationLog {
     /// [`ShardMap::slot_at`](crate::key::ShardMap::slot_at).
     pub(crate) fn record_flush(&mut self, slot_at: impl Fn(usize, LocalSlot) -> Option<Slot>) {
         self.clear_listed();
+        // The flush would undo the changes of the open block, so replicas need none of them.
         self.records.clear();
         for local in (0..self.slots.len()).map(LocalSlot::from_index) {
             if let Some(slot) = slot_at(self.shard, local) {

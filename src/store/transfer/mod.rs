@@ -19,7 +19,7 @@
 //! ```
 
 pub mod block;
-mod changes;
+pub(super) mod changes;
 pub mod digest;
 pub mod dirty_keys;
 pub mod encode;

@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 
-use crate::db::Db;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
@@ -41,29 +40,50 @@ impl ShardGuard<'_> {
         let first_block = self.next_block;
         let slot_count = self.keyspace.shard_map().of_shard(number).slots_per_shard();
         self.has_log = true;
-        self.db(MIGRATION_DB).log_slots(slots, || ReplicationLog::new(number, slot_count, first_block))
+        let db = self.db(MIGRATION_DB);
+        let log = &mut db.observers_mut().activate().log;
+        let log = log.get_or_insert_with(|| Box::new(ReplicationLog::new(number, slot_count, first_block)));
+        let open_block = log.open_block;
+        let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
+        log.drop_unlogged_changes();
+        for &slot in slots {
+            log.add_slot(slot);
+        }
+        if has_other_replica && let Some(mut writer) = db.log_writer() {
+            writer.stop_list_trackers();
+        }
+        open_block
     }
 
     /// Seals the open block. `None` if nothing has changed since the last one. If the block does not end a unit,
     /// call this again after a short release of the lock. The caller must skip reserved shards.
     pub fn seal(&mut self) -> Option<Arc<Block>> {
         let bytes_max = self.keyspace.backlog_bytes_max();
-        self.existing_db_mut(MIGRATION_DB)?.seal_log(bytes_max)
+        self.existing_db_mut(MIGRATION_DB)?.log_writer()?.seal(bytes_max)
     }
 }
 
 impl Shard {
     fn log(&self) -> Option<&ReplicationLog> {
-        self.existing_db(MIGRATION_DB)?.log()
+        self.existing_db(MIGRATION_DB)?.observers.log()
     }
 
     /// Ends the log of slots without replicas.
     pub fn unlog_slots(&mut self, slots: &[LocalSlot]) {
         let Some(db) = self.existing_db_mut(MIGRATION_DB) else { return };
-        if let Some(next_block) = db.unlog_slots(slots) {
-            self.next_block = next_block;
-            self.has_log = false;
+        let Some(mut writer) = db.log_writer() else { return };
+        for &slot in slots {
+            writer.log.remove_slot(slot);
         }
+        if !writer.log.is_unused() {
+            return;
+        }
+        writer.drop_blocks();
+        let next_block = writer.log.open_block;
+        db.observers_mut().activate().log = None;
+        db.observers.release_if_idle();
+        self.next_block = next_block;
+        self.has_log = false;
     }
 
     /// Number of the block that has all changes until now; 0 if there were none. `None` if no node replicates a
@@ -117,50 +137,11 @@ impl Shard {
 
     /// Drops the blocks before a number, which all replicas have applied.
     pub fn release_blocks(&mut self, before: u64) {
-        if let Some(db) = self.existing_db_mut(MIGRATION_DB) {
-            db.release_log_blocks(before);
-        }
-    }
-}
-
-impl Db {
-    /// Adds slots to the log, which `create` creates if there is none. Returns the number of the open block.
-    fn log_slots(&mut self, slots: &[LocalSlot], create: impl FnOnce() -> ReplicationLog) -> u64 {
-        self.has_changed = true;
-        let observers = self.observers.get_or_insert_default();
-        let log = observers.log.get_or_insert_with(|| Box::new(create()));
-        let open_block = log.open_block;
-        let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
-        log.drop_unlogged_changes();
-        for &slot in slots {
-            log.add_slot(slot);
-        }
-        if has_other_replica {
-            self.stop_list_trackers();
-        }
-        open_block
-    }
-
-    /// Removes slots from the log. Returns the number of the next log's first block if no slot is left.
-    fn unlog_slots(&mut self, slots: &[LocalSlot]) -> Option<u64> {
-        let log = self.log_mut()?;
-        for &slot in slots {
-            log.remove_slot(slot);
-        }
-        if !log.is_unused() {
-            return None;
-        }
-        self.drop_log_blocks();
-        let next_block = self.log()?.open_block;
-        self.observers.as_mut()?.log = None;
-        self.release_idle_observers();
-        Some(next_block)
-    }
-
-    fn release_log_blocks(&mut self, before: u64) {
+        let Some(db) = self.existing_db_mut(MIGRATION_DB) else { return };
+        let Some(log) = db.observers.log_mut() else { return };
         // A change wakes the sealer, which calls this again. So it would never rest if each call were one.
-        if self.log_mut().is_some_and(|log| log.release_blocks(before)) {
-            self.has_changed = true;
+        if log.release_blocks(before) {
+            db.has_changed = true;
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Operations on whole slots while their owner changes: count, pause, hide, show and purge.
 
 use crate::db::Db;
-use crate::index::ScanPosition;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::transfer::dirty_keys::MIGRATION_DB;
@@ -10,20 +9,53 @@ use larder_base::slot::Slot;
 /// Entries that one step of a purge removes.
 pub const PURGED_PER_STEP: usize = 512;
 
-impl Db {
-    /// Removes about `max` entries of a slot. Returns whether it is empty. This
-    /// invalidates WATCH, but counts neither as expiry nor as eviction.
-    pub fn purge_slot(&mut self, slot: LocalSlot, max: usize) -> bool {
-        let mut handles = std::mem::take(&mut self.handle_buffer);
-        handles.clear();
-        self.index.scan(slot, ScanPosition::default(), max.max(1), &mut handles);
-        for &handle in &handles {
-            if let Some((hashed, found)) = self.find_by_handle(handle) {
-                self.remove(hashed, found);
-            }
+/// One slot of a locked database, whose role on this node changes.
+#[derive(Debug)]
+pub struct SlotRole<'a> {
+    db: &'a mut Db,
+    slot: LocalSlot,
+}
+
+impl<'a> SlotRole<'a> {
+    /// Borrows a database for one of its slots.
+    pub fn new(db: &'a mut Db, slot: LocalSlot) -> Self {
+        Self { db, slot }
+    }
+
+    /// Hides the slot in O(1).
+    pub(crate) fn hide(&mut self) {
+        let db = &mut *self.db;
+        db.has_changed = true;
+        db.observers.hide_slot(&db.table, self.slot, db.expiry.entries());
+    }
+
+    /// Shows the slot, in O(1). It is no longer followed.
+    pub(crate) fn show(&mut self) {
+        if self.db.observers.is_hidden(self.slot) {
+            self.set_followed(false);
+            let entries = self.db.table.index.slot_len(self.slot);
+            self.db.observers_mut().show_slot(self.slot, entries);
         }
-        self.handle_buffer = handles;
-        self.index.slot_len(slot) == 0
+    }
+
+    /// Sets whether this node is a replica of the hidden slot, whose keys only the primary then evicts. The queue
+    /// rebuild updates the eviction queues.
+    pub fn set_followed(&mut self, is_followed: bool) {
+        let db = &mut *self.db;
+        debug_assert!(db.observers.is_hidden(self.slot), "a replica does not show its slots");
+        if db.observers.is_followed(self.slot) == is_followed {
+            return;
+        }
+        let slot_count = db.table.shard_map.slots_per_shard();
+        db.observers_mut().toggle_followed(self.slot, slot_count);
+        if db.table.index.slot_len(self.slot) > 0 {
+            db.eviction.queue_rebuild_block = Some(0);
+        }
+    }
+
+    /// Sets whether the logged slot is being handed over, so that none of its keys may be evicted.
+    pub fn set_paused(&mut self, is_paused: bool) {
+        self.db.observers.set_paused(self.slot, self.db.table.shard_map.slots_per_shard(), is_paused);
     }
 }
 
@@ -36,7 +68,7 @@ impl Keyspace {
 
     /// Number of entries of a slot, hidden or not.
     pub fn slot_len(&self, slot: Slot) -> usize {
-        self.with_slot(slot, |db, local| db.index.slot_len(local))
+        self.with_slot(slot, |db, local| db.table.index.slot_len(local))
     }
 
     /// Memory of a slot in bytes, estimated from the mean entry of its shard.
@@ -57,10 +89,10 @@ impl Keyspace {
     fn purge_database(&self, slot: Slot) {
         let mut shard = self.lock(self.shard_map().shard_of(slot));
         // A Redis that replicates this node knows no hidden keys, and must not see a flush.
-        let changed_keys = shard.db(MIGRATION_DB).observers.as_mut().and_then(|all| all.changed_keys.take());
+        let changed_keys = shard.db(MIGRATION_DB).observers.get_mut().and_then(|all| all.changed_keys.take());
         let purged = shard.detach_db(MIGRATION_DB);
         if changed_keys.is_some() {
-            shard.db(MIGRATION_DB).observers.get_or_insert_default().changed_keys = changed_keys;
+            shard.db(MIGRATION_DB).observers.activate().changed_keys = changed_keys;
         }
         drop(shard);
         if let Some(db) = purged {
@@ -70,14 +102,15 @@ impl Keyspace {
 
     /// Hides a slot in O(1): its entries are neither counted nor listed.
     pub fn hide_slot(&self, slot: Slot) {
-        self.with_slot(slot, Db::hide_slot);
+        self.with_slot(slot, |db, local| SlotRole::new(db, local).hide());
     }
 
     /// Hides a slot, and sets whether only its primary evicts its keys.
     pub fn follow_slot(&self, slot: Slot, is_followed: bool) {
         self.with_slot(slot, |db, local| {
-            db.hide_slot(local);
-            db.set_followed(local, is_followed);
+            let mut role = SlotRole::new(db, local);
+            role.hide();
+            role.set_followed(is_followed);
             if is_followed {
                 self.roles.note_copies(self.shard_map().shard_of(slot));
             }
@@ -86,6 +119,6 @@ impl Keyspace {
 
     /// Shows a hidden slot, in O(1).
     pub fn show_slot(&self, slot: Slot) {
-        self.with_slot(slot, Db::show_slot);
+        self.with_slot(slot, |db, local| SlotRole::new(db, local).show());
     }
 }

@@ -26,7 +26,7 @@ fn checksum(add: &str, numbers: impl Iterator<Item = usize>, edit: &[&str]) -> (
         let mut checksum = SlotChecksum::new(slot, 7);
         let mut steps = 0;
         while !checksum.is_complete() {
-            db.checksum_step(&mut checksum, 0);
+            checksum.step(db, 0);
             steps += 1;
         }
         (checksum.sum, steps)

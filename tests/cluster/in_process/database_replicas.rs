@@ -85,7 +85,7 @@ impl Database {
         node.hub().keyspace.with_slot(self.slot, |db, slot| {
             let mut checksum = SlotChecksum::new(slot, 1);
             while !checksum.is_complete() {
-                db.checksum_step(&mut checksum, 0);
+                checksum.step(db, 0);
             }
             checksum.sum
         })

@@ -26,7 +26,7 @@ fn a_slot_that_moves_away_and_back_has_no_leases() {
         let holder = ConnectionId { local: 1, client: 1 };
         let period = Period { start_ms: hub.clock.wall_ms(), length_ms: 600_000 };
         let terms = LeaseTerms { grant: Grant::Token(1), holder, user: 0, period, wait_ms: 0 };
-        hub.keyspace.with_slot(slot_of(key), |db, _| db.open_fill_lease(key, terms, usize::MAX).is_some());
+        hub.keyspace.with_slot(slot_of(key), |db, _| db.fill_leases().open(key, terms, usize::MAX).is_some());
     }
 
     // The node never sees the table in which it lacks the slot.
@@ -34,7 +34,7 @@ fn a_slot_that_moves_away_and_back_has_no_leases() {
     migrate(&mut table, &[(slot, slot)], target.id);
     migrate(&mut table, &[(slot, slot)], source.id);
     ownership.install(Arc::new(table));
-    let has_lease =
-        keys.map(|key| hub.keyspace.with_slot(slot_of(key), |db, _| db.fill_lease(key).is_some()));
+    let has_lease = keys
+        .map(|key| hub.keyspace.with_slot(slot_of(key), |db, _| db.observers().fill_lease(key).is_some()));
     assert_eq!(has_lease, [false, true]);
 }

@@ -4,6 +4,7 @@ use larder::base::slot::slot_of;
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::SlotTable;
 use larder::store::db::{ExpiryUpdate, NewString};
+use larder::store::transfer::slots::SlotRole;
 use std::sync::Arc;
 
 use crate::nodes::{Node, add_replica, cluster, id};
@@ -70,7 +71,8 @@ fn a_replica_serves_reads_after_readonly() {
     let shard_map = hub.keyspace.shard_map();
     hub.keyspace.set_expiry_delay_ms(3_600_000);
     hub.keyspace.hide_slot(slot);
-    hub.keyspace.lock(shard_map.shard_of(slot)).db(0).set_followed(shard_map.slot_in_shard(slot), true);
+    SlotRole::new(hub.keyspace.lock(shard_map.shard_of(slot)).db(0), shard_map.slot_in_shard(slot))
+        .set_followed(true);
     let store = |name: &str, expiry: ExpiryUpdate| {
         let key = shard_map.key(name.as_bytes());
         let new = NewString { bytes: b"copy", raw: false };

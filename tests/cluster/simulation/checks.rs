@@ -121,7 +121,7 @@ impl Seen {
             node.hub().keyspace.with_slot(slot, |db, number| {
                 let mut checksum = SlotChecksum::new(number, 0);
                 while !checksum.is_complete() {
-                    db.checksum_step(&mut checksum, node.clock().wall_ms());
+                    checksum.step(db, node.clock().wall_ms());
                 }
                 checksum.sum
             })

@@ -293,7 +293,7 @@ fn for_each_entry(cx: &mut Cx<'_>, mut visit: impl FnMut(&mut Db, usize, &Key<'_
             let mut next = Some(ScanCursor::default());
             while let Some(step) = next {
                 let mut names: Vec<Vec<u8>> = Vec::new();
-                next = db.scan(step, SCAN_BATCH, now_ms, None, |name| names.push(name.to_vec())).0;
+                next = db.scanner().scan(step, SCAN_BATCH, now_ms, None, |name| names.push(name.to_vec())).0;
                 for name in &names {
                     visit(db, number, &keyspace.map_of(number).key(name));
                 }

@@ -341,7 +341,9 @@ pub(super) fn keyspace(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             counts.expiring += db.entries_with_ttl() as u64;
             counts.with_expiring_fields += db.hashes_with_field_ttl() as u64;
             let samples = if db.entries_with_ttl() > 0 { TTL_SAMPLES } else { 0 };
-            for expires_at_ms in (0..samples).filter_map(|_| db.random_expires_at_ms(&mut worker.rng)) {
+            for expires_at_ms in
+                (0..samples).filter_map(|_| db.sampler().random_expires_at_ms(&mut worker.rng))
+            {
                 counts.ttl_sum_ms += expires_at_ms.saturating_sub(*now_ms);
                 counts.sampled += 1;
             }

@@ -22,7 +22,7 @@ use crate::data::hash::{
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.

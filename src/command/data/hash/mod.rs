@@ -20,7 +20,7 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::ValueType;
 use larder_store::value::hash::Hash;

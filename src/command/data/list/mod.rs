@@ -18,7 +18,7 @@ use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::list::{List, ListEnd, ListRef};
 

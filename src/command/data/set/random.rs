@@ -12,7 +12,7 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
-use larder_store::collections::{EditOutcome, KeyOutcome};
+use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::set::Set;
 

@@ -11,7 +11,7 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{NewId, StreamAddError, StreamId, Trim, TrimStrategy};
 
 /// Maximum number of nodes that approximate trimming removes without LIMIT.

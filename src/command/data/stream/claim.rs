@@ -19,7 +19,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{
     ConsumerGroup as Readers, ConsumerId, EntryCursor, Nack, StreamEntries, StreamId,
 };

@@ -14,7 +14,7 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{self, Stream, StreamMeta};
 
 /// Rows of the command table.

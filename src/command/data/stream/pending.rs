@@ -13,7 +13,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Nack, StreamId};
 
 /// Rows of the command table.

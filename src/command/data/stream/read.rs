@@ -24,7 +24,7 @@ use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{
     ConsumerGroup as Readers, ConsumerId, Direction, IdText, Nack, Stream, StreamEntries, StreamId,
 };

@@ -16,9 +16,9 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
+use larder_store::db::string_edit::StringBuffer;
 use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::key::Key;
-use larder_store::string_edit::StringBuffer;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

@@ -22,10 +22,10 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
+use larder_store::db::put::NewValue;
 use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::entry::Metadata;
 use larder_store::key::Key;
-use larder_store::put::NewValue;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[

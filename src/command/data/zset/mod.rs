@@ -21,7 +21,7 @@ use larder_base::num::{parse_f64, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
-use larder_store::collections::KeyOutcome;
+use larder_store::db::collections::KeyOutcome;
 use larder_store::key::Key;
 use larder_store::value::Typed;
 use larder_store::value::listpack::Element;

@@ -18,7 +18,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::Thresholds;
 use larder_store::value::small_bytes::SmallBytes;
 use larder_store::value::zset::SortedSet;

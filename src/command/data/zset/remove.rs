@@ -14,7 +14,7 @@ use crate::data::zset::{
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
-use larder_store::collections::EditOutcome;
+use larder_store::db::collections::EditOutcome;
 use larder_store::value::Thresholds;
 use larder_store::value::zset::{SortedSet, SortedSetRef};
 

@@ -94,7 +94,8 @@ fn take_keys(hub: &Hub) -> u64 {
             let mut next = Some(ScanCursor::default());
             while let Some(cursor) = next {
                 let mut names: Vec<Vec<u8>> = Vec::new();
-                next = db.scan(cursor, SCANNED_KEYS, now_ms, None, |name| names.push(name.to_vec())).0;
+                next =
+                    db.scanner().scan(cursor, SCANNED_KEYS, now_ms, None, |name| names.push(name.to_vec())).0;
                 for name in &names {
                     let Some(found) = db.peek(&hub.keyspace.map_of(number).key(name)) else { continue };
                     let key = of_bytes(SEED, number as u64, name);

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use super::{MIGRATING, START_MS, entries, flush, keyspace, migrating_slots, remove, send_all, set};
-use crate::collections::EditOutcome;
 use crate::db::ExpiryUpdate;
+use crate::db::collections::EditOutcome;
 use crate::entry::Queue;
 use crate::eviction::policy::Policy;
 use crate::keyspace::Keyspace;

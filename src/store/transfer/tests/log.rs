@@ -6,13 +6,16 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::collections::{EditOutcome, KeyOutcome};
 use crate::db::ExpiryUpdate;
+use crate::db::collections::{EditOutcome, KeyOutcome};
 use crate::entry::INLINE_KEY_MAX;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
+use crate::eviction::victims::Evictor;
+use crate::expiry::active::ActiveExpiry;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
+use crate::memory::defrag::Defragmenter;
 use crate::shard_set::ShardSet;
 use crate::tests::each_seed;
 use crate::transfer::block::{Block, BlockReader};
@@ -21,6 +24,7 @@ use crate::transfer::import::SlotImport;
 use crate::transfer::log::{SealCost, UNIT_BYTES_MAX};
 use crate::transfer::record::{LONG_VALUE_BYTES, PART_BYTES};
 use crate::transfer::send_buffer::SendBuffer;
+use crate::transfer::slots::SlotRole;
 use crate::transfer::tests::large::{change_elements, source, write_queues};
 use crate::transfer::tests::writes::{any_key, change_key};
 use crate::transfer::tests::{
@@ -240,13 +244,13 @@ impl World {
         match rng.below(50) {
             0..=19 => *now_ms += rng.below(400),
             20..=29 => each_shard(primary, |db| {
-                db.expire(*now_ms, 50);
+                ActiveExpiry::new(db).expire(*now_ms, 50);
             }),
             30..=39 => each_shard(primary, |db| {
-                db.evict(rng, &mut EvictionSlice::default());
+                Evictor::new(db).evict(rng, &mut EvictionSlice::default());
             }),
             40..=48 => each_shard(primary, |db| {
-                db.defrag_slice(true);
+                Defragmenter::new(db).defrag_slice(true);
             }),
             _ => flush(primary),
         }
@@ -265,7 +269,7 @@ impl World {
         }
         each_shard(&self.primary, |db| {
             db.validate();
-            assert!(db.observers.is_none());
+            assert!(db.observers.get().is_none());
         });
         each_shard(&self.replica.keyspace, |db| db.validate());
         self.replicas
@@ -332,7 +336,7 @@ fn a_collection_is_never_shown_without_its_value() {
     let Replica { keyspace, mut import, .. } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     for slot in migrating_slots() {
         let shard = keyspace.shard_map().shard_of(slot);
-        keyspace.lock(shard).db(0).set_followed(local_slot(&keyspace, slot), true);
+        SlotRole::new(keyspace.lock(shard).db(0), local_slot(&keyspace, slot)).set_followed(true);
     }
     let name = format!("{}set", MIGRATING[0]);
     let is_over = AtomicBool::new(false);

@@ -11,6 +11,8 @@ use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::{self, Metadata};
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
+use crate::eviction::victims::Evictor;
+use crate::expiry::active::ActiveExpiry;
 use crate::index::ScanPosition;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
@@ -64,12 +66,12 @@ pub(crate) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
     for &slot in slots {
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
         let db = shard.db(0);
-        for handle in db.index.handles(keyspace.shard_map().slot_in_shard(slot)) {
-            let found = db.find_by_handle(handle).expect("it is in the index").1;
+        for handle in db.table.index.handles(keyspace.shard_map().slot_in_shard(slot)) {
+            let found = db.found(handle);
             let Metadata { expires_at_ms, raw, attributes } = db.metadata(found);
             let kept_until_ms = expires_at_ms.map(|ms| ms + u64::from(attributes.stale_seconds()) * 1000);
             let value = ([&content(db.value(found)), attributes.as_bytes()].concat(), kept_until_ms, raw);
-            entries.insert(db.key_of(handle).to_vec(), value);
+            entries.insert(db.table.key(handle).to_vec(), value);
         }
     }
     entries
@@ -319,7 +321,10 @@ fn without_room_nothing_arrives_under_noeviction() {
         }
     }
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
-    while target.lock(0).db(0).evict(&mut Rng::seeded(1), &mut EvictionSlice::default()).is_some() {}
+    while Evictor::new(target.lock(0).db(0))
+        .evict(&mut Rng::seeded(1), &mut EvictionSlice::default())
+        .is_some()
+    {}
     assert_eq!(entries(&target, &migrating_slots()).len(), 0);
     each_shard(&target, |db| db.validate());
 }
@@ -343,7 +348,7 @@ fn what_was_hot_stays_hot() {
         set(&source, format!("{number}").as_bytes(), b"v", ExpiryUpdate::Clear, START_MS);
     }
     for _ in 0..50 {
-        source.lock(0).db(0).evict(&mut Rng::seeded(1), &mut EvictionSlice::default());
+        Evictor::new(source.lock(0).db(0)).evict(&mut Rng::seeded(1), &mut EvictionSlice::default());
     }
     set(&source, cold, b"v", ExpiryUpdate::Clear, START_MS);
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
@@ -353,7 +358,11 @@ fn what_was_hot_stays_hot() {
         let mut shard = keyspace.lock(0);
         let db = shard.db(0);
         let found = db.peek(&keyspace.shard_map().key(key)).expect("it is there");
-        (entry::queue(db.arena.cell(found.handle)), db.frequency(found), db.idle_seconds(found, START_MS))
+        (
+            entry::queue(db.table.arena.cell(found.handle)),
+            db.frequency(found),
+            db.idle_seconds(found, START_MS),
+        )
     };
     assert_eq!(meta(&source, hot).0, entry::Queue::Main);
     assert_eq!(meta(&source, hot).2, 60);
@@ -379,19 +388,22 @@ fn a_hidden_slot_is_silent_and_keeps_its_counts() {
     };
     assert_eq!(counts(&keyspace), (0, 0, 0));
     // Half of the entries expire. Their owner counts that, not this node.
-    assert_eq!(keyspace.lock(0).db(0).expire(START_MS + 10, 2000), 500);
+    assert_eq!(ActiveExpiry::new(keyspace.lock(0).db(0)).expire(START_MS + 10, 2000), 500);
     assert_eq!(keyspace.removals(), Default::default());
     keyspace.show_slot(slot);
     assert_eq!(counts(&keyspace), (500, 0, 500));
     // A purge takes no more entries than each step allows.
     keyspace.hide_slot(slot);
     assert!(!keyspace.purge_slot(slot, 100));
-    let left = keyspace.lock(0).db(0).index.slot_len(number);
+    let left = keyspace.lock(0).db(0).table.index.slot_len(number);
     assert!((390..=400).contains(&left), "{left} left");
     while !keyspace.purge_slot(slot, PURGED_PER_STEP) {}
     keyspace.show_slot(slot);
-    assert!(keyspace.lock(0).db(0).observers.is_none());
+    assert!(keyspace.lock(0).db(0).observers.get().is_none());
     let mut handles = Vec::new();
-    assert_eq!(keyspace.lock(0).db(0).index.scan(number, ScanPosition::default(), 10, &mut handles), None);
+    assert_eq!(
+        keyspace.lock(0).db(0).table.index.scan(number, ScanPosition::default(), 10, &mut handles),
+        None
+    );
     assert!(handles.is_empty());
 }

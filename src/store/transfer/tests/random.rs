@@ -13,8 +13,11 @@ use super::{
 use crate::db::ExpiryUpdate;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
+use crate::eviction::victims::Evictor;
+use crate::expiry::active::ActiveExpiry;
 use crate::index::scan::ScanCursor;
 use crate::keyspace::Keyspace;
+use crate::memory::defrag::Defragmenter;
 use crate::transfer::export::SlotExport;
 use crate::transfer::import::SlotImport;
 use crate::transfer::send_buffer::SendBuffer;
@@ -77,22 +80,22 @@ impl World {
         match rng.below(40) {
             0..=14 => *now_ms += rng.below(400),
             15..=19 => each_shard(&self.source, |db| {
-                db.expire(*now_ms, 50);
+                ActiveExpiry::new(db).expire(*now_ms, 50);
             }),
             20..=23 => each_shard(&self.target, |db| {
-                db.expire(*now_ms, 50);
+                ActiveExpiry::new(db).expire(*now_ms, 50);
             }),
             24..=28 => each_shard(&self.source, |db| {
-                db.evict(rng, &mut EvictionSlice::default());
+                Evictor::new(db).evict(rng, &mut EvictionSlice::default());
             }),
             29..=32 if self.evicts => each_shard(&self.target, |db| {
-                db.evict(rng, &mut EvictionSlice::default());
+                Evictor::new(db).evict(rng, &mut EvictionSlice::default());
             }),
             33..=34 => each_shard(&self.source, |db| {
-                db.defrag_slice(true);
+                Defragmenter::new(db).defrag_slice(true);
             }),
             35..=36 => each_shard(&self.target, |db| {
-                db.defrag_slice(true);
+                Defragmenter::new(db).defrag_slice(true);
             }),
             37 => flush(&self.source),
             38 if rng.below(4) == 0 => {
@@ -160,13 +163,14 @@ impl World {
             let mut next = Some(ScanCursor::default());
             while let Some(step) = next {
                 next = db
+                    .scanner()
                     .scan(step, 10, 0, None, |key| {
                         assert!(key.starts_with(OWN.as_bytes()), "a hidden key is listed");
                         walked += 1;
                     })
                     .0;
             }
-            let random = db.random_key(&mut rng, 0);
+            let random = db.sampler().random_key(&mut rng, 0);
             assert!(random.is_none_or(|key| key.starts_with(OWN.as_bytes())), "a hidden key is chosen");
             db.validate();
         });
@@ -238,8 +242,8 @@ impl World {
         assert_eq!(target.entries(0), before + moved);
         purge(&source, now_ms);
         each_shard(&target, |db| db.validate());
-        assert!((0..source.shards()).all(|shard| source.lock(shard).db(0).observers.is_none()));
-        assert!((0..target.shards()).all(|shard| target.lock(shard).db(0).observers.is_none()));
+        assert!((0..source.shards()).all(|shard| source.lock(shard).db(0).observers.get().is_none()));
+        assert!((0..target.shards()).all(|shard| target.lock(shard).db(0).observers.get().is_none()));
     }
 }
 
@@ -254,7 +258,7 @@ fn purge(source: &Keyspace, now_ms: u64) {
     let lasting = held.iter().filter(|(_, (_, expires_at_ms, _))| expires_at_ms.is_none());
     let watched = lasting.map(|(key, _)| key.clone()).min();
     if let Some(key) = &watched {
-        source.lock(source.shard_map().key(key).shard).db(0).watch(key, Arc::clone(&flag));
+        source.lock(source.shard_map().key(key).shard).db(0).observers_mut().watch(key, Arc::clone(&flag));
     }
     for &slot in &slots {
         while !source.purge_slot(slot, 7) {}
@@ -263,7 +267,7 @@ fn purge(source: &Keyspace, now_ms: u64) {
     if let Some(key) = &watched {
         assert!(flag.load(Ordering::Relaxed), "a watched key was removed without notice");
         remove(source, key, now_ms);
-        source.lock(source.shard_map().key(key).shard).db(0).unwatch(key, &flag);
+        source.lock(source.shard_map().key(key).shard).db(0).observers_mut().unwatch(key, &flag);
     }
     each_shard(source, |db| db.validate());
 }

@@ -2,12 +2,12 @@
 
 use super::{MIGRATING, set};
 use crate::attributes::{AttributesBuf, CacheTag};
-use crate::collections::{EditError, EditOutcome};
+use crate::db::collections::{EditError, EditOutcome};
+use crate::db::put::NewValue;
 use crate::db::{Db, ExpiryUpdate, Found};
 use crate::entry::Metadata;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
-use crate::put::NewValue;
 use crate::transfer::record::PART_BYTES;
 use crate::value::hash::{FieldExpiryUpdate, Hash};
 use crate::value::list::{List, ListEnd};

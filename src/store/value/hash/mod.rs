@@ -126,7 +126,7 @@ impl Hash {
             }
             (Self::WithTtl(buf), Some(place)) => {
                 let is_new = place.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
-                let expires_at_ms = expiry.resolve(place.expires_at_ms.filter(|_| !is_new));
+                let expires_at_ms = expiry.resolve(if is_new { None } else { place.expires_at_ms });
                 if expires_at_ms == place.expires_at_ms {
                     buf.replace(place.value_at, value);
                 } else {
@@ -187,7 +187,9 @@ impl Hash {
             Self::WithTtl(buf) => {
                 let pack = buf.as_pack();
                 let count = expired_triples(pack, now_ms).min(max);
-                if let Some(first) = pack.first().filter(|_| count > 0) {
+                if count > 0
+                    && let Some(first) = pack.first()
+                {
                     buf.remove(first, count * TRIPLE);
                 }
                 count
@@ -502,7 +504,10 @@ impl<'a> HashRef<'a> {
                 let len = self.len(now_ms);
                 let expiry = pack.len() / width - len;
                 let index = expiry + rng.below(len as u64) as usize;
-                let at = pack.seek((index * width) as i64).filter(|_| len > 0)?;
+                if len == 0 {
+                    return None;
+                }
+                let at = pack.seek((index * width) as i64)?;
                 Some((pack.get(at), pack.get(pack.next(at)?)))
             }
             Self::Table(table) => {

@@ -219,7 +219,7 @@ impl FieldTable {
         };
         let before_ms = record.expires_at_ms();
         let is_new = before_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
-        let expires_at_ms = update(before_ms.filter(|_| !is_new));
+        let expires_at_ms = update(if is_new { None } else { before_ms });
         if !record.overwrite(value, expires_at_ms) {
             self.record_bytes -= record.0.heap_bytes();
             *record = FieldRecord::new(Field { name, value, expires_at_ms });

@@ -66,7 +66,9 @@ impl<T> TableBucket<T> {
         let mask = self.index.len().wrapping_sub(1);
         let home = hash as usize & mask;
         if step == 0 {
-            self.index.get(home).inspect(|slot| cpu::prefetch_start(*slot));
+            if let Some(slot) = self.index.get(home) {
+                cpu::prefetch_start(slot);
+            }
             return true;
         }
         let behind = self.index.get(home..).unwrap_or_default();
@@ -75,7 +77,9 @@ impl<T> TableBucket<T> {
             .take_while(|entry| **entry != VACANT)
             .find(|entry| **entry >> POSITION_BITS == tag(hash))
             .map_or(0, |entry| usize::from(entry & POSITION_MASK));
-        self.items.get(likely).inspect(|item| cpu::prefetch_value(*item));
+        if let Some(item) = self.items.get(likely) {
+            cpu::prefetch_value(item);
+        }
         false
     }
 

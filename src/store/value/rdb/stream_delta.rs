@@ -227,11 +227,13 @@ impl<'o> StreamPartWriter<'o> {
     fn put_pending(&mut self, group: &ConsumerGroup, id: StreamId, nack: &Nack) {
         // Always present: a pending entry has a consumer.
         let Some(consumer) = group.consumer(nack.consumer) else { return };
-        let known = self.consumers.iter().rposition(|id| *id == nack.consumer);
-        let place = known.unwrap_or_else(|| {
-            self.put_consumer(nack.consumer, consumer);
-            self.consumers.len() - 1
-        });
+        let place = match self.consumers.iter().rposition(|id| *id == nack.consumer) {
+            Some(place) => place,
+            None => {
+                self.put_consumer(nack.consumer, consumer);
+                self.consumers.len() - 1
+            }
+        };
         self.put_id(PENDING, id);
         self.out.extend_from_slice(&nack.delivery_ms.to_le_bytes());
         put_length(self.out, nack.deliveries);

@@ -134,9 +134,10 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
     for _ in 0..groups {
         let name = reader.string()?;
         let last_id = read_id(reader)?;
-        let entries_read = match has_meta {
-            true => Some(reader.number()?).filter(|&read| read != NONE),
-            false => stream.entries().count_up_to(last_id),
+        let entries_read = if has_meta {
+            Some(reader.number()?).filter(|&read| read != NONE)
+        } else {
+            stream.entries().count_up_to(last_id)
         };
         let group = decode_group(reader, kind, last_id, entries_read)?;
         if !stream.add_group(&name, group) {

@@ -141,10 +141,12 @@ impl LargeSortedSet {
     /// Iterates over up to `count` members from `rank` on, descending if `is_reverse`.
     pub fn range(&self, rank: usize, count: usize, is_reverse: bool) -> LargeSortedSetIter<'_> {
         let len = self.len();
-        let left = match rank < len {
-            true if is_reverse => count.min(rank + 1),
-            true => count.min(len - rank),
-            false => 0,
+        let left = if rank >= len {
+            0
+        } else if is_reverse {
+            count.min(rank + 1)
+        } else {
+            count.min(len - rank)
         };
         LargeSortedSetIter { set: self, scores: &[], ids: &[], at: 0, rank, left, is_reverse }
     }

@@ -2,14 +2,14 @@
 //!
 //! Moving a long value does not copy it, and copying one shares its bytes.
 
-use super::attributes::AttributesBuf;
-use super::db::{Db, Found};
-use super::entry::Metadata;
-use super::key::Key;
 use super::put::NewValue;
-use super::value::Value;
-use super::value::dirty_elements::Tracker;
+use super::{Db, Found};
+use crate::attributes::AttributesBuf;
+use crate::entry::Metadata;
+use crate::key::Key;
 use crate::memory::arena::ArenaFull;
+use crate::value::Value;
+use crate::value::dirty_elements::Tracker;
 
 /// A value with its [`Metadata`], detached from any key.
 #[derive(Debug)]
@@ -45,14 +45,14 @@ impl Db {
     /// # Errors
     /// The database is full, or nearly so.
     pub fn room(&self) -> Result<Room, ArenaFull> {
-        let left = self.arena.blocks_left().min(self.index.blocks_left());
+        let left = self.table.arena.blocks_left().min(self.table.index.blocks_left());
         if left < ENTRY_BLOCKS_MAX { Err(ArenaFull) } else { Ok(Room(())) }
     }
 
     /// Uses up all arena blocks.
     #[cfg(any(test, feature = "test-util"))]
     pub fn exhaust(&mut self) {
-        self.arena.exhaust();
+        self.table.arena.exhaust();
     }
 
     /// Removes an entry and returns its value and metadata. Only small values are copied. `_` proves that the

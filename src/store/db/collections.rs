@@ -7,12 +7,14 @@
 //!
 //! An edit that empties the value removes the key. An edit that reports no change only counts as an access.
 
-use super::db::{Db, Found};
-use super::entry::{self, EntryKind};
-use super::key::Key;
-use super::value::{Typed, Value, ValueRef, ValueType};
-use crate::memory::arena::{ArenaFull, Handle};
+use super::put::Write;
+use super::{Db, Found};
+use crate::entry::{self, EntryKind};
+use crate::expiry::hash_fields::next_field_expiry_ms;
+use crate::key::Key;
+use crate::memory::arena::ArenaFull;
 use crate::observe::change::Edit;
+use crate::value::{Typed, Value, ValueType};
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than copying.
 pub const PACKED_INLINE_MAX: usize = 1024;
@@ -75,76 +77,33 @@ impl From<ArenaFull> for EditError {
 }
 
 impl Db {
-    /// The type of an entry's value.
-    #[inline(always)]
-    pub fn value_type(&self, found: Found) -> ValueType {
-        self.type_at(self.handle(found))
-    }
-
-    #[inline(always)]
-    pub(super) fn type_at(&self, handle: Handle) -> ValueType {
-        let cell = self.arena.cell(handle);
-        match entry::kind(cell) {
-            EntryKind::Inline => ValueType::String,
-            EntryKind::Packed => entry::packed(cell).0.value_type(),
-            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.value_type(),
-        }
-    }
-
-    /// Borrows the value without counting an access.
-    #[inline]
-    pub fn value(&self, found: Found) -> ValueRef<'_> {
-        self.value_at(self.handle(found))
-    }
-
-    #[inline]
-    pub(super) fn value_at(&self, handle: Handle) -> ValueRef<'_> {
-        let cell = self.arena.cell(handle);
-        match entry::kind(cell) {
-            EntryKind::Inline => ValueRef::Str(entry::payload(cell)),
-            EntryKind::Packed => {
-                let (encoding, bytes) = entry::packed(cell);
-                ValueRef::from_packed(encoding, bytes)
-            }
-            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.as_ref(),
-        }
-    }
-
     /// Copies an entry's value. Strings in objects are shared.
-    pub(super) fn copy_value(&self, found: Found) -> Value {
-        let cell = self.arena.cell(self.handle(found));
+    pub(crate) fn copy_value(&self, found: Found) -> Value {
+        let cell = self.table.arena.cell(self.handle(found));
         match entry::kind(cell) {
             EntryKind::Inline => Value::Str(bytes::Bytes::copy_from_slice(entry::payload(cell))),
             EntryKind::Packed => {
                 let (encoding, bytes) = entry::packed(cell);
                 Value::from_packed(encoding, bytes.to_vec())
             }
-            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.clone(),
+            EntryKind::Object => self.table.objects.existing(entry::object_number(cell)).value.clone(),
         }
-    }
-
-    /// Whether the entry holds a string in its own cell.
-    pub(super) fn is_inline(&self, found: Found) -> bool {
-        entry::kind(self.arena.cell(self.handle(found))) == EntryKind::Inline
     }
 
     /// Moves the value out of an entry's object; `None` if the entry has no object. The caller must remove the
     /// entry next.
-    pub(super) fn take_value(&mut self, found: Found) -> Option<Value> {
-        if self.has_open_slot() {
-            self.before_change(self.key_hash(found.handle), Some(found.handle));
+    pub(crate) fn take_value(&mut self, found: Found) -> Option<Value> {
+        if self.observers.has_open_slot() {
+            self.before_change(self.table.key_hash(found.handle), Some(found.handle));
         }
-        let cell = self.arena.cell(self.handle(found));
-        if entry::kind(cell) != EntryKind::Object {
-            return None;
-        }
-        let number = entry::object_number(cell);
-        self.unindex_fields(self.handle(found), self.next_field_expiry_ms(self.handle(found)));
-        let (value, before, after) = self.objects.edit(number, |object| {
+        let number = self.table.object_number(self.handle(found))?;
+        self.has_changed = true;
+        self.field_expiry.remove(&self.table, self.handle(found));
+        let (value, before, after) = self.table.objects.edit(number, |object| {
             object.spare_bytes = 0;
             std::mem::replace(&mut object.value, Value::Str(bytes::Bytes::new()))
         })?;
-        self.queues.resized(&self.arena, self.handle(found), before, after);
+        self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
         Some(value)
     }
 
@@ -163,10 +122,10 @@ impl Db {
             if !edited.changed || value.is_empty() {
                 return Ok((edited.result, KeyOutcome::Untouched));
             }
-            self.put_collection(key, None, value.into_value(), None, now_ms)?;
+            self.put_collection(key, None, value.into_value(), None, Write::value(now_ms))?;
             return Ok((edited.result, KeyOutcome::Created));
         };
-        match entry::kind(self.arena.cell(self.handle(found))) {
+        match entry::kind(self.table.arena.cell(self.handle(found))) {
             EntryKind::Inline => Err(EditError::WrongType),
             EntryKind::Packed => self.edit_packed(key, found, now_ms, edit),
             EntryKind::Object => self.edit_owned(key, found, now_ms, edit),
@@ -180,7 +139,7 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        let cell = self.arena.cell(self.handle(found));
+        let cell = self.table.arena.cell(self.handle(found));
         let (encoding, bytes) = entry::packed(cell);
         if encoding.value_type() != T::TYPE {
             return Err(EditError::WrongType);
@@ -201,7 +160,7 @@ impl Db {
             self.recycle_buffer(value.into_value());
             return Ok((edited.result, KeyOutcome::Removed));
         }
-        self.put_collection(key, Some(found), value.into_value(), expires_at_ms, now_ms)?;
+        self.put_collection(key, Some(found), value.into_value(), expires_at_ms, Write::value(now_ms))?;
         Ok((edited.result, KeyOutcome::Changed))
     }
 
@@ -221,29 +180,31 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        if self.observers.is_some() {
+        if self.observers.is_active() {
             self.before_change(key.hashed, Some(found.handle));
-            self.track_logged_edit(key, found);
+            if let Some(mut writer) = self.log_writer() {
+                writer.track_edit(key, found.handle);
+            }
         }
-        let cell = self.arena.cell(self.handle(found));
+        let cell = self.table.arena.cell(self.handle(found));
         let number = entry::object_number(cell);
         let has_fields = T::TYPE == ValueType::Hash;
-        let fields_ms = if has_fields { self.next_field_expiry_ms(self.handle(found)) } else { None };
-        let edited = self.objects.edit(number, |object| {
+        let fields_ms = if has_fields { next_field_expiry_ms(&self.table, self.handle(found)) } else { None };
+        let edited = self.table.objects.edit(number, |object| {
             let value = T::of(&mut object.value)?;
             let edited = edit(value);
             Some((edited, value.is_empty()))
         });
         let (edited, before, after) = edited.expect("the object of an entry exists");
         let (edited, is_empty) = edited.ok_or(EditError::WrongType)?;
-        if has_fields {
-            self.reindex_fields(self.handle(found), fields_ms, self.handle(found));
+        if has_fields && self.field_expiry.update(&self.table, found.handle, fields_ms, found.handle) {
+            self.has_changed = true;
         }
         // Most edits fit into allocated memory and leave memory usage unchanged. Publishing it would cost as much
         // as the edit of a list.
         if after != before {
             self.has_changed = true;
-            self.queues.resized(&self.arena, self.handle(found), before, after);
+            self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
         }
         if !edited.changed {
             self.touch(found, now_ms);

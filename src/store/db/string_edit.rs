@@ -6,14 +6,15 @@ use std::ops::{Deref, DerefMut, Range};
 
 use bytes::{Bytes, BytesMut};
 
-use super::db::{Db, ExpiryUpdate, Found, NewString, access_clock};
-use super::entry::{self, EntryKind};
-use super::key::Key;
-use super::put::NewValue;
-use super::value::Value;
+use super::put::{NewValue, Write};
+use super::{Db, ExpiryUpdate, Found, NewString};
+use crate::entry::{self, EntryKind};
+use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX};
 use crate::memory::object::Object;
 use crate::observe::change::Edit;
+use crate::table::access_clock;
+use crate::value::Value;
 
 /// The buffer of a string that is being edited.
 pub trait StringBuffer: DerefMut<Target = [u8]> {
@@ -104,11 +105,11 @@ impl Db {
     pub fn string_growth_bytes(&self, found: Option<Found>, length: usize) -> usize {
         let Some(found) = found else { return length };
         let present_bytes = self.string(found).len();
-        let cell = self.arena.cell(self.handle(found));
+        let cell = self.table.arena.cell(self.handle(found));
         if length <= present_bytes || entry::kind(cell) != EntryKind::Object {
             return length.saturating_sub(present_bytes);
         }
-        let capacity = present_bytes + self.objects.existing(entry::object_number(cell)).spare_bytes;
+        let capacity = present_bytes + self.table.objects.existing(entry::object_number(cell)).spare_bytes;
         if length <= capacity { 0 } else { capacity.max(length - capacity) }
     }
 
@@ -123,7 +124,7 @@ impl Db {
         edit: impl FnOnce(&mut dyn StringBuffer),
     ) -> Result<usize, ArenaFull> {
         if let Some(found) = found
-            && let EntryKind::Object = entry::kind(self.arena.cell(self.handle(found)))
+            && let EntryKind::Object = entry::kind(self.table.arena.cell(self.handle(found)))
         {
             return self.edit_object(key, found, now_ms, edit);
         }
@@ -137,14 +138,20 @@ impl Db {
         if length > CELL_BYTES_MAX {
             // Too long for any entry: the buffer itself becomes the value.
             let value = NewValue::Decoded(Value::Str(Bytes::from(buffer.into_boxed_slice())));
-            return self.put_edited(key, found, value, true, now_ms).map(|()| length);
+            return self.put_edited(key, found, value, true, Write::value(now_ms)).map(|()| length);
         }
-        if let Some(found) = found {
-            self.announce_patch(key, found, &buffer);
+        let mut write = Write::value(now_ms);
+        // Only the log gains from knowing that the old bytes stay, so no other write pays for the comparison.
+        if let Some(found) = found
+            && self.observers.log().is_some_and(|log| log.has_slot(key.hashed.slot))
+            && let Some(added) = buffer.strip_prefix(self.string(found))
+        {
+            const { assert!(CELL_BYTES_MAX <= u16::MAX as usize) };
+            let offset = (length - added.len()) as u16;
+            write = Write::Appended { clock: access_clock(now_ms), offset, length: added.len() as u16 };
         }
         let result =
-            self.set_string(key, found, NewString { bytes: &buffer, raw: true }, ExpiryUpdate::Keep, now_ms);
-        self.end_patch();
+            self.write_string(key, found, NewString { bytes: &buffer, raw: true }, ExpiryUpdate::Keep, write);
         if buffer.capacity() <= CELL_BYTES_MAX * 2 {
             self.scratch = buffer;
         }
@@ -160,11 +167,11 @@ impl Db {
     ) -> Result<usize, ArenaFull> {
         self.before_change(key.hashed, Some(found.handle));
         self.has_changed = true;
-        let number = entry::object_number(self.arena.cell(self.handle(found)));
-        let before = self.footprint(self.handle(found));
-        let object = self.objects.remove(number).expect("the object of an entry exists");
+        let number = entry::object_number(self.table.arena.cell(self.handle(found)));
+        let before = self.table.footprint(self.handle(found));
+        let object = self.table.objects.remove(number).expect("the object of an entry exists");
         let Value::Str(bytes) = object.value else {
-            self.objects.insert(object);
+            self.table.objects.insert(object);
             return Err(ArenaFull);
         };
         let buffer = bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
@@ -174,15 +181,15 @@ impl Db {
         let length = buffer.len();
         let spare_bytes = buffer.capacity() - length;
         let value = Value::Str(buffer.freeze());
-        let new_number = self.objects.insert(Object { key: object.key, value, spare_bytes });
+        let new_number = self.table.objects.insert(Object { key: object.key, value, spare_bytes });
         debug_assert_eq!(number, new_number);
-        let cell = self.arena.cell_mut(self.handle(found));
+        let cell = self.table.arena.cell_mut(self.handle(found));
         entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
         entry::set_raw(cell);
         entry::clear_cost(cell);
         entry::touch(cell, access_clock(now_ms));
-        let after = self.footprint(self.handle(found));
-        self.queues.resized(&self.arena, self.handle(found), before, after);
+        let after = self.table.footprint(self.handle(found));
+        self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
         let changed = changed.unwrap_or_default();
         self.notify_edit(key, found, Edit::Range(changed.start, changed.len()));
         Ok(length)
@@ -192,7 +199,7 @@ impl Db {
     /// is an object.
     pub fn overwrite(&mut self, key: &Key<'_>, found: Found, value: &[u8], now_ms: u64) -> bool {
         self.before_change(key.hashed, Some(found.handle));
-        let cell = self.arena.cell_mut(self.handle(found));
+        let cell = self.table.arena.cell_mut(self.handle(found));
         if entry::kind(cell) != EntryKind::Inline || entry::payload(cell).len() != value.len() {
             return false;
         }
@@ -215,11 +222,11 @@ impl Db {
     ) -> bool {
         let range = Edit::Range(offset, bytes.len());
         let patched = self.edit_part(key, found, now_ms, range, |string| {
-            let part = string.get_mut(offset..).and_then(|rest| rest.get_mut(..bytes.len()));
-            part.map_or(0, |part| {
-                part.copy_from_slice(bytes);
-                1
-            })
+            let Some(part) = string.get_mut(offset..).and_then(|rest| rest.get_mut(..bytes.len())) else {
+                return 0;
+            };
+            part.copy_from_slice(bytes);
+            1
         });
         patched.is_some_and(|changes| changes > 0)
     }
@@ -246,16 +253,16 @@ impl Db {
         edit: impl FnOnce(&mut [u8]) -> u64,
     ) -> Option<u64> {
         self.before_change(key.hashed, Some(found.handle));
-        let cell = self.arena.cell_mut(self.handle(found));
+        let cell = self.table.arena.cell_mut(self.handle(found));
         let changes = match entry::kind(cell) {
             EntryKind::Inline => edit(entry::payload_mut(cell)),
             EntryKind::Object => {
                 let number = entry::object_number(cell);
-                self.objects.edit(number, |object| edit_unshared(&mut object.value, edit))?.0?
+                self.table.objects.edit(number, |object| edit_unshared(&mut object.value, edit))?.0?
             }
             EntryKind::Packed => return None,
         };
-        let cell = self.arena.cell_mut(self.handle(found));
+        let cell = self.table.arena.cell_mut(self.handle(found));
         entry::touch(cell, access_clock(now_ms));
         if changes > 0 {
             entry::set_raw(cell);
@@ -267,7 +274,7 @@ impl Db {
 
     /// Marks a string as `raw` for OBJECT ENCODING, even if an edit left it unchanged.
     pub fn mark_raw(&mut self, found: Found) {
-        entry::set_raw(self.arena.cell_mut(self.handle(found)));
+        entry::set_raw(self.table.arena.cell_mut(self.handle(found)));
     }
 
     /// Sets the idle time and the access frequency, the latter on Redis's scale from 0 to 255.
@@ -279,7 +286,7 @@ impl Db {
         now_ms: u64,
     ) {
         let Some(found) = self.peek(key) else { return };
-        let cell = self.arena.cell_mut(self.handle(found));
+        let cell = self.table.arena.cell_mut(self.handle(found));
         if let Some(seconds) = idle_seconds {
             // The access clock wraps, so longer idle times are capped.
             let seconds = u16::try_from(seconds).unwrap_or(u16::MAX);

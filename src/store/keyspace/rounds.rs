@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use crate::eviction::decisions::{MAIN, SMALL};
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::{EvictionSlice, Stop};
+use crate::eviction::victims::Evictor;
 use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
 use crate::shard::Shard;
@@ -68,7 +69,7 @@ impl Rounds {
 
     /// Publishes how far a shard's small queues are from their share.
     pub(crate) fn report_surplus(&self, shard: &ShardGuard<'_>) {
-        let surplus: f64 = shard.dbs().map(|(_, db)| db.queues.small_surplus_bytes()).sum();
+        let surplus: f64 = shard.dbs().map(|(_, db)| db.eviction.queues.small_surplus_bytes()).sum();
         let surplus = if shard.policy.uses_queues() { surplus as i64 } else { 0 };
         self.reports[shard.number()].small_surplus_bytes.store(surplus, Ordering::Relaxed);
     }
@@ -136,7 +137,7 @@ impl Rounds {
 impl Shard {
     #[cold]
     fn renew_quota(&mut self, queue: usize, round: u64) {
-        let queued = self.dbs().map(|(_, db)| db.queues.queued_bytes());
+        let queued = self.dbs().map(|(_, db)| db.eviction.queues.queued_bytes());
         let uses_queues = self.policy.uses_queues();
         let queued = queued.map(|bytes| if uses_queues { bytes[queue] } else { bytes[SMALL] + bytes[MAIN] });
         let queued_bytes = queued.sum::<usize>() as i64;
@@ -148,7 +149,7 @@ impl Shard {
 
     /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was found.
     fn early_expiry_ms(&mut self) -> Option<u64> {
-        self.dbs.iter().flatten().filter_map(|db| db.early_expiry_ms(&mut self.rng)).min()
+        self.dbs.iter_mut().flatten().filter_map(|db| Evictor::new(db).early_expiry_ms(&mut self.rng)).min()
     }
 }
 
@@ -200,10 +201,15 @@ impl<'a> VictimSearch<'a> {
                 number = self.next_shard(queue)?;
                 slice.queue = Some(queue);
             }
-            let Some(mut shard) = lock(number).filter(|_| !keyspace.is_reserved(number)) else {
-                self.busy.insert(number);
-                continue;
+            let mut shard = match lock(number) {
+                // A script may have reserved the shard since the search began. Only the lock's holder knows for sure.
+                Some(shard) if !keyspace.is_reserved(number) => shard,
+                _ => {
+                    self.busy.insert(number);
+                    continue;
+                }
             };
+            // The caller reads the totals next, and would evict again for bytes that were not published.
             shard.exact = true;
             // Excess free cells are recovered by emptying blocks, not by evicting more.
             if keyspace.is_fragmented() && shard.defrag_if_sparse() {
@@ -219,6 +225,7 @@ impl<'a> VictimSearch<'a> {
             if slice.evicted > 0 || slice.is_exhausted() {
                 return Some(freed);
             }
+            // The next shard continues the same slice, which bounds the work of one call.
             examined = slice.examined;
         }
     }
@@ -233,6 +240,7 @@ impl<'a> VictimSearch<'a> {
         if slice.evicted > 0 {
             return;
         }
+        // The shard still has quota, so it is only avoided by this search, and stays in the round.
         if slice.is_exhausted() {
             self.hot.insert(number);
             return;
@@ -242,6 +250,7 @@ impl<'a> VictimSearch<'a> {
             (None, _) => SMALL,
         };
         rounds.mark_spent(shard, queue, slice.stop);
+        // No bound has ended the slice, so the shard has run out of entries.
         if slice.stop.is_none() {
             self.empty[queue].insert(number);
             // A slice that was free to choose the queue has found both empty.

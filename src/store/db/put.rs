@@ -5,16 +5,57 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::attributes::AttributesBuf;
 use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
-use super::db::{Db, ExpiryUpdate, Found, NewString, StringValue, access_clock, key_in};
-use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
-use super::expiry::stale;
-use super::key::Key;
-use super::value::Value;
+use super::{Db, ExpiryUpdate, Found, NewString, StringValue};
+use crate::attributes::AttributesBuf;
+use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
+use crate::expiry::hash_fields::next_field_expiry_ms;
+use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
 use crate::memory::object::Object;
-use crate::observe::change::{Change, Edit, KeyState};
+use crate::observe::change::{Edit, KeyState};
+use crate::table::access_clock;
+use crate::value::Value;
+
+/// The part of an entry that a write makes new. A new value counts as an access, at the time of `clock`.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Write {
+    Value {
+        clock: u16,
+    },
+    /// The value is the old string and `length` more bytes from `offset` on, so replicas need only those.
+    Appended {
+        clock: u16,
+        offset: u16,
+        length: u16,
+    },
+    /// Only the expiration is new.
+    Expiry,
+}
+
+impl Write {
+    #[inline(always)]
+    pub(super) fn value(now_ms: u64) -> Self {
+        Self::Value { clock: access_clock(now_ms) }
+    }
+
+    #[inline(always)]
+    fn access_clock(self) -> Option<u16> {
+        match self {
+            Self::Value { clock } | Self::Appended { clock, .. } => Some(clock),
+            Self::Expiry => None,
+        }
+    }
+
+    #[inline(always)]
+    fn edit(self) -> Edit {
+        match self {
+            Self::Value { .. } => Edit::Whole,
+            Self::Appended { offset, length, .. } => Edit::Range(offset.into(), length.into()),
+            Self::Expiry => Edit::Expiry,
+        }
+    }
+}
 
 /// A value to be stored.
 #[derive(Debug)]
@@ -58,15 +99,25 @@ impl Db {
         metadata: Metadata<'_>,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
+        self.put_value(key, found, value, metadata, Write::value(now_ms))
+    }
+
+    #[inline]
+    fn put_value(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        value: NewValue<'_>,
+        metadata: Metadata<'_>,
+        write: Write,
+    ) -> Result<(), ArenaFull> {
         match value {
-            NewValue::String(bytes) => self.put_string(key, found, &bytes, metadata, now_ms),
+            NewValue::String(bytes) => self.put_string(key, found, &bytes, metadata, write),
             NewValue::Decoded(Value::Str(bytes)) if bytes.len() <= CELL_BYTES_MAX => {
-                self.put_string(key, found, &bytes, metadata, now_ms)
+                self.put_string(key, found, &bytes, metadata, write)
             }
-            NewValue::Decoded(value @ Value::Str(_)) => self.put_object(key, found, value, metadata, now_ms),
-            NewValue::Decoded(value) => {
-                self.put_collection(key, found, value, metadata.expires_at_ms, now_ms)
-            }
+            NewValue::Decoded(value @ Value::Str(_)) => self.put_object(key, found, value, metadata, write),
+            NewValue::Decoded(value) => self.put_collection(key, found, value, metadata.expires_at_ms, write),
         }
     }
 
@@ -80,12 +131,24 @@ impl Db {
         expiry: ExpiryUpdate,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
+        self.write_string(key, found, new, expiry, Write::value(now_ms))
+    }
+
+    #[inline(always)]
+    pub(super) fn write_string(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        new: NewString<'_>,
+        expiry: ExpiryUpdate,
+        write: Write,
+    ) -> Result<(), ArenaFull> {
         if let Some(found) = found
-            && self.overwrite_string(key, found, new, expiry, now_ms)
+            && self.overwrite_string(key, found, new, expiry, write)
         {
             return Ok(());
         }
-        self.replace_string(key, found, new, expiry, now_ms)
+        self.replace_string(key, found, new, expiry, write)
     }
 
     /// The most common write of a cache: a plain string replaces one of about its size, and the key has a TTL if it had
@@ -97,12 +160,13 @@ impl Db {
         found: Found,
         new: NewString<'_>,
         expiry: ExpiryUpdate,
-        now_ms: u64,
+        write: Write,
     ) -> bool {
         let handle = self.handle(found);
-        let origin_ms = self.expiry_origin_ms;
-        let is_captured = self.has_open_slot();
-        let cell = self.arena.cell_mut(handle);
+        let origin_ms = self.table.expiry_origin_ms;
+        // The general path first saves the old value for a snapshot.
+        let is_captured = self.observers.has_open_slot();
+        let cell = self.table.arena.cell_mut(handle);
         let old_ms = entry::expires_at_ms(cell, origin_ms);
         let expires_at_ms = expiry.resolve(|| old_ms);
         let metadata = Metadata { expires_at_ms, raw: new.raw, ..Metadata::default() };
@@ -114,11 +178,13 @@ impl Db {
             return false;
         }
         entry::write(cell, &content, origin_ms);
-        entry::touch(cell, access_clock(now_ms));
+        if let Some(clock) = write.access_clock() {
+            entry::touch(cell, clock);
+        }
         if old_ms != expires_at_ms {
             self.reschedule_expiry(handle, old_ms, handle, expires_at_ms);
         }
-        self.notify_write(key, handle, KeyState::of(old_ms), expires_at_ms, Edit::Whole);
+        self.notify_write(key, handle, KeyState::of(old_ms), expires_at_ms, write.edit());
         true
     }
 
@@ -129,16 +195,17 @@ impl Db {
         found: Option<Found>,
         new: NewString<'_>,
         expiry: ExpiryUpdate,
-        now_ms: u64,
+        write: Write,
     ) -> Result<(), ArenaFull> {
+        // KEEPTTL keeps the attributes, too. Most strings have none, and need not copy them.
         if expiry == ExpiryUpdate::Keep
-            && found.is_some_and(|found| entry::has_attributes(self.arena.cell(found.handle)))
+            && found.is_some_and(|found| entry::has_attributes(self.table.arena.cell(found.handle)))
         {
-            return self.put_edited(key, found, NewValue::String(new.bytes.into()), new.raw, now_ms);
+            return self.put_edited(key, found, NewValue::String(new.bytes.into()), new.raw, write);
         }
         let expires_at_ms = expiry.resolve(|| self.expires_at_ms(found?));
         let metadata = Metadata { expires_at_ms, raw: new.raw, ..Metadata::default() };
-        self.put_string(key, found, new.bytes, metadata, now_ms)
+        self.put_string(key, found, new.bytes, metadata, write)
     }
 
     /// As [`Db::put`], for a value whose metadata follows from `expiry`.
@@ -152,7 +219,7 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let value = NewValue::Decoded(value);
         if expiry == ExpiryUpdate::Keep {
-            return self.put_edited(key, found, value, false, now_ms);
+            return self.put_edited(key, found, value, false, Write::value(now_ms));
         }
         let metadata = Metadata { expires_at_ms: expiry.resolve(|| None), ..Metadata::default() };
         self.put(key, found, value, metadata, now_ms)
@@ -166,12 +233,12 @@ impl Db {
         found: Option<Found>,
         value: NewValue<'_>,
         raw: bool,
-        now_ms: u64,
+        write: Write,
     ) -> Result<(), ArenaFull> {
         let old = found.map(|found| self.metadata(found)).unwrap_or_default();
         let kept = AttributesBuf::from(old.attributes).without_cost();
         let metadata = Metadata { expires_at_ms: old.expires_at_ms, raw, attributes: kept.as_attributes() };
-        self.put(key, found, value, metadata, now_ms)
+        self.put_value(key, found, value, metadata, write)
     }
 
     /// Gives a string without an expiration that of a rule, and marks it as such.
@@ -202,7 +269,7 @@ impl Db {
         found: Found,
         expires_at_ms: Option<u64>,
     ) -> Result<(), ArenaFull> {
-        let cell = self.arena.cell(self.handle(found));
+        let cell = self.table.arena.cell(self.handle(found));
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
         scratch.extend_from_slice(entry::payload(cell));
@@ -211,13 +278,13 @@ impl Db {
         let metadata = Metadata { expires_at_ms, raw: entry::is_raw(cell), attributes };
         let content =
             EntryContent { kind: entry::kind(cell), key: stored_key(key), payload: &scratch, metadata };
-        let result = if content.bytes(self.expiry_origin_ms) <= CELL_BYTES_MAX {
-            self.write_entry(key, Some(found), &content, None)
+        let result = if content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX {
+            self.write_entry(key, Some(found), &content, Write::Expiry)
         } else {
             // Only a string can fill a cell. Its move into an object is no access.
             let value = Value::Str(Bytes::copy_from_slice(&scratch));
             self.write_object(key, value, metadata, |db, content| {
-                db.write_entry(key, Some(found), content, None)
+                db.write_entry(key, Some(found), content, Write::Expiry)
             })
         };
         self.scratch = scratch;
@@ -231,13 +298,13 @@ impl Db {
         found: Option<Found>,
         bytes: &[u8],
         metadata: Metadata<'_>,
-        now_ms: u64,
+        write: Write,
     ) -> Result<(), ArenaFull> {
         let content = EntryContent { kind: EntryKind::Inline, key: key.bytes, payload: bytes, metadata };
-        if key.bytes.len() <= INLINE_KEY_MAX && content.bytes(self.expiry_origin_ms) <= CELL_BYTES_MAX {
-            return self.replace_value(key, found, &content, now_ms);
+        if key.bytes.len() <= INLINE_KEY_MAX && content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX {
+            return self.replace_value(key, found, &content, write);
         }
-        self.put_object(key, found, Value::Str(Bytes::copy_from_slice(bytes)), metadata, now_ms)
+        self.put_object(key, found, Value::Str(Bytes::copy_from_slice(bytes)), metadata, write)
     }
 
     /// Stores a collection: in its entry if it is packed and short, otherwise as an object.
@@ -247,19 +314,21 @@ impl Db {
         found: Option<Found>,
         value: Value,
         expires_at_ms: Option<u64>,
-        now_ms: u64,
+        write: Write,
     ) -> Result<(), ArenaFull> {
         let metadata = Metadata { expires_at_ms, ..Metadata::default() };
-        let fits = key.bytes.len() <= INLINE_KEY_MAX
-            && value.packed().is_some_and(|(_, bytes)| bytes.len() < PACKED_INLINE_MAX);
-        let encoding = value.packed().map(|(encoding, _)| encoding);
-        let Some(encoding) = encoding.filter(|_| fits) else {
-            return self.put_object(key, found, value.without_slack(), metadata, now_ms);
+        let encoding = match value.packed() {
+            Some((encoding, bytes))
+                if key.bytes.len() <= INLINE_KEY_MAX && bytes.len() < PACKED_INLINE_MAX =>
+            {
+                encoding
+            }
+            _ => return self.put_object(key, found, value.without_slack(), metadata, write),
         };
         let mut payload = value.into_packed().expect("the value has a packed encoding");
         payload.push(encoding as u8);
         let content = EntryContent { kind: EntryKind::Packed, key: key.bytes, payload: &payload, metadata };
-        let result = self.replace_value(key, found, &content, now_ms);
+        let result = self.replace_value(key, found, &content, write);
         if payload.capacity() <= SCRATCH_MAX_BYTES {
             self.scratch = payload;
         }
@@ -272,28 +341,29 @@ impl Db {
         found: Option<Found>,
         value: Value,
         metadata: Metadata<'_>,
-        now_ms: u64,
+        write: Write,
     ) -> Result<(), ArenaFull> {
-        self.write_object(key, value, metadata, |db, content| db.replace_value(key, found, content, now_ms))
+        self.write_object(key, value, metadata, |db, content| db.replace_value(key, found, content, write))
     }
 
-    /// Makes a value an object, and calls `write` with the entry that refers to it.
+    /// Makes a value an object, and calls `store` with the entry that refers to it.
     fn write_object(
         &mut self,
         key: &Key<'_>,
         value: Value,
         metadata: Metadata<'_>,
-        write: impl FnOnce(&mut Self, &EntryContent<'_>) -> Result<(), ArenaFull>,
+        store: impl FnOnce(&mut Self, &EntryContent<'_>) -> Result<(), ArenaFull>,
     ) -> Result<(), ArenaFull> {
         let own_key = (key.bytes.len() > INLINE_KEY_MAX).then(|| key.bytes.into());
         self.has_changed = true;
-        let number = self.objects.insert(Object { key: own_key, value, spare_bytes: 0 });
+        let number = self.table.objects.insert(Object { key: own_key, value, spare_bytes: 0 });
         let payload = number.to_le_bytes();
         let content =
             EntryContent { kind: EntryKind::Object, key: stored_key(key), payload: &payload, metadata };
-        let result = write(self, &content);
+        let result = store(self, &content);
+        // No entry refers to the object, and an old entry is as it was.
         if result.is_err() {
-            self.objects.remove(number);
+            self.table.objects.remove(number);
         }
         result
     }
@@ -305,16 +375,14 @@ impl Db {
         key: &Key<'_>,
         found: Option<Found>,
         content: &EntryContent<'_>,
-        now_ms: u64,
+        write: Write,
     ) -> Result<(), ArenaFull> {
-        let old_object = found.and_then(|found| {
-            let cell = self.arena.cell(self.handle(found));
-            (entry::kind(cell) == EntryKind::Object).then(|| entry::object_number(cell))
-        });
-        self.write_entry(key, found, content, Some(access_clock(now_ms)))?;
+        let old_object = found.and_then(|found| self.table.object_number(self.handle(found)));
+        self.write_entry(key, found, content, write)?;
+        // Only now is it certain that no entry refers to the old object.
         if let Some(number) = old_object {
             self.has_changed = true;
-            let object = self.objects.remove(number);
+            let object = self.table.objects.remove(number);
             self.garbage.extend(object);
         }
         Ok(())
@@ -327,24 +395,29 @@ impl Db {
         key: &Key<'_>,
         content: &EntryContent<'_>,
         length: usize,
-        access_clock: Option<u16>,
+        write: Write,
     ) -> Result<(), ArenaFull> {
         // The lookup has not shown a stale entry of the key.
         self.remove_stale(key);
         self.before_change(key.hashed, None);
         self.has_changed = true;
-        let handle = self.arena.allocate(length)?;
-        let cell = self.arena.cell_mut(handle);
-        entry::reset(cell, access_clock.unwrap_or(0));
-        entry::write(cell, content, self.expiry_origin_ms);
-        self.link_entry(key, handle, content.metadata.expires_at_ms)?;
+        let handle = self.table.arena.allocate(length)?;
+        let cell = self.table.arena.cell_mut(handle);
+        entry::reset(cell, write.access_clock().unwrap_or(0));
+        entry::write(cell, content, self.table.expiry_origin_ms);
+        self.table.link(key.hashed, handle)?;
+        let expires_at_ms = content.metadata.expires_at_ms;
+        if let Some(expires_at_ms) = expires_at_ms {
+            self.expiry.insert(expires_at_ms, handle, |other| self.table.deadline_ms(other).unwrap_or(0));
+        }
+        self.eviction.admit(&mut self.table, &self.observers, key.hashed, handle, expires_at_ms);
         if content.kind != EntryKind::Inline {
-            self.reindex_fields(handle, None, handle);
+            self.field_expiry.update(&self.table, handle, None, handle);
         }
         if !content.metadata.attributes.is_empty() {
-            self.link_attributes(key.hashed.slot, handle);
+            self.attribute_index.link(&self.table, key.hashed.slot, handle);
         }
-        self.notify_write(key, handle, KeyState::Absent, content.metadata.expires_at_ms, Edit::Whole);
+        self.notify_write(key, handle, KeyState::Absent, expires_at_ms, Edit::Whole);
         Ok(())
     }
 
@@ -354,87 +427,72 @@ impl Db {
         key: &Key<'_>,
         found: Option<Found>,
         content: &EntryContent<'_>,
-        access_clock: Option<u16>,
+        write: Write,
     ) -> Result<(), ArenaFull> {
-        let origin_ms = self.expiry_origin_ms;
+        let origin_ms = self.table.expiry_origin_ms;
         let length = content.bytes(origin_ms);
         let Some(found) = found else {
-            return self.insert_entry(key, content, length, access_clock);
+            return self.insert_entry(key, content, length, write);
         };
         let old = self.handle(found);
         self.before_change(key.hashed, Some(old));
-        let mut old_deadline_ms = self.handle_expires_at_ms(old);
-        let had_attributes = entry::has_attributes(self.arena.cell(old));
-        let old_fields_ms = self.next_field_expiry_ms(old);
-        let bytes_before = self.footprint(old);
-        let new = if is_good_fit(self.arena.cell(old).len(), length) {
+        let mut old_deadline_ms = self.table.expires_at_ms(old);
+        let had_attributes = entry::has_attributes(self.table.arena.cell(old));
+        let old_fields_ms = next_field_expiry_ms(&self.table, old);
+        let bytes_before = self.table.footprint(old);
+        // This is the last step that can fail, so an error leaves the old entry in all indexes.
+        let new = if is_good_fit(self.table.arena.cell(old).len(), length) {
             old
         } else {
-            self.arena.allocate(length)?
+            self.table.arena.allocate(length)?
         };
+        // Only an entry with attributes can be marked as stale. Its deadline is then later than its expiration.
         if had_attributes {
-            old_deadline_ms = self.deadline_ms(old);
-            self.unlink_attributes(key.hashed.slot, old);
+            old_deadline_ms = self.table.deadline_ms(old);
+            self.has_changed = true;
+            self.attribute_index.unlink(&self.table, key.hashed.slot, old);
         }
         if new != old {
-            let header = entry::header(self.arena.cell(old));
-            entry::copy_access_stats(self.arena.cell_mut(new), &header);
-            self.index.replace(key.hashed, old, new);
-            self.arena.free(old);
+            // The header names the segment of the eviction queue, so the entry keeps its place there.
+            let header = entry::header(self.table.arena.cell(old));
+            entry::copy_access_stats(self.table.arena.cell_mut(new), &header);
+            self.table.index.replace(key.hashed, old, new);
+            self.table.arena.free(old);
         }
-        let cell = self.arena.cell_mut(new);
+        let cell = self.table.arena.cell_mut(new);
         entry::write(cell, content, origin_ms);
-        if let Some(clock) = access_clock {
+        if let Some(clock) = write.access_clock() {
             entry::touch(cell, clock);
         }
         let Metadata { expires_at_ms, attributes, .. } = content.metadata;
         if !attributes.is_empty() {
-            self.link_attributes(key.hashed.slot, new);
+            self.has_changed = true;
+            self.attribute_index.link(&self.table, key.hashed.slot, new);
         }
+        // The expiry index is ordered by time and handle, so a move to another cell counts like a new time.
         if (old, old_deadline_ms) != (new, expires_at_ms) {
             self.reschedule_expiry(old, old_deadline_ms, new, expires_at_ms);
         }
-        self.reindex_fields(old, old_fields_ms, new);
-        let bytes = self.footprint(new);
-        if new != old {
-            self.queues.relocated(&self.arena, new, bytes_before, bytes);
-        } else if bytes != bytes_before {
-            self.queues.resized(&self.arena, new, bytes_before, bytes);
+        if self.field_expiry.update(&self.table, old, old_fields_ms, new) {
+            self.has_changed = true;
         }
+        let bytes = self.table.footprint(new);
+        if new != old {
+            self.eviction.queues.relocated(&self.table.arena, new, bytes_before, bytes);
+        } else if bytes != bytes_before {
+            self.eviction.queues.resized(&self.table.arena, new, bytes_before, bytes);
+        }
+        // A volatile policy evicts only keys with a TTL. And a queue rebuild may have passed the block of the new cell.
         if new != old || old_deadline_ms.is_some() != expires_at_ms.is_some() {
             self.has_changed = true;
-            self.update_queue_membership(new, bytes);
+            self.eviction.update_queue(&mut self.table, &self.observers, new, bytes, Queue::Small);
         }
-        // A new value counts as an access.
-        let edit = if access_clock.is_some() { Edit::Whole } else { Edit::Expiry };
-        self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, edit);
+        self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, write.edit());
         Ok(())
     }
 
-    #[inline(always)]
-    fn notify_write(
-        &mut self,
-        key: &Key<'_>,
-        entry: Handle,
-        before: KeyState,
-        expires_at_ms: Option<u64>,
-        edit: Edit,
-    ) {
-        if self.observers.is_some() {
-            let after = KeyState::of(expires_at_ms);
-            self.notify_change(Change {
-                slot: key.hashed.slot,
-                key: key.bytes,
-                before,
-                after,
-                entry: Some(entry),
-                edit,
-            });
-        }
-    }
-
     /// Moves an entry within the expiry index.
-    pub(super) fn reschedule_expiry(
+    pub(crate) fn reschedule_expiry(
         &mut self,
         old: Handle,
         old_deadline_ms: Option<u64>,
@@ -446,35 +504,33 @@ impl Db {
             self.expiry.remove(deadline_ms, old);
         }
         if let Some(deadline_ms) = deadline_ms {
-            let arena = &self.arena;
-            let origin_ms = self.expiry_origin_ms;
-            let deadline_of = |handle| stale::deadline_ms(arena.cell(handle), origin_ms).unwrap_or(0);
-            self.expiry.insert(deadline_ms, new, deadline_of);
+            self.expiry.insert(deadline_ms, new, |handle| self.table.deadline_ms(handle).unwrap_or(0));
         }
         // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
         self.has_changed |= self.expiry.bytes() != index_bytes;
     }
 
-    fn link_entry(
+    /// Restores the queue, frequency and last access that an entry had elsewhere.
+    pub(crate) fn restore_access_stats(
         &mut self,
         key: &Key<'_>,
-        handle: Handle,
-        expires_at_ms: Option<u64>,
-    ) -> Result<(), ArenaFull> {
-        let Self { index, arena, objects, shard_map, expiry_origin_ms, .. } = self;
-        let hash_of = |handle| shard_map.hash(key_in(arena, objects, handle));
-        index.insert(key.hashed, handle, hash_of).inspect_err(|_| arena.free(handle))?;
-        if let Some(expires_at_ms) = expires_at_ms {
-            let deadline_of = |handle| stale::deadline_ms(arena.cell(handle), *expiry_origin_ms).unwrap_or(0);
-            self.expiry.insert(expires_at_ms, handle, deadline_of);
+        queue: Queue,
+        frequency: u8,
+        access_clock: u16,
+    ) {
+        let Some(found) = self.peek(key) else { return };
+        let handle = self.handle(found);
+        let cell = self.table.arena.cell_mut(handle);
+        entry::set_access_clock(cell, access_clock);
+        // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
+        let was_accessed = queue == Queue::Main && entry::queue(cell) == Queue::None;
+        entry::set_frequency(cell, frequency.max(u8::from(was_accessed)));
+        if queue == Queue::Main && entry::queue(cell) == Queue::Small {
+            self.has_changed = true;
+            let bytes = self.table.footprint(handle);
+            self.eviction.queues.remove(&mut self.table.arena, handle, bytes);
+            self.eviction.queues.push(&mut self.table.arena, Queue::Main, handle, bytes);
         }
-        if self.is_pinned(handle) {
-            self.update_queue_membership(handle, self.footprint(handle));
-        } else if self.is_evictable(key.hashed.slot, expires_at_ms) {
-            let bytes = self.footprint(handle);
-            self.queues.admit(&mut self.arena, handle, key.hashed.hash, bytes);
-        }
-        Ok(())
     }
 }
 

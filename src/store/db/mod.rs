@@ -1,0 +1,247 @@
+//! One logical database in one shard. [`Db`] owns the parts below, and keeps them consistent through each change of a key.
+//!
+//! ```text
+//! EntryTable        table.rs               the entries, and the index that finds them
+//! ExpiryIndex       expiry/index.rs        the entries by their expiration
+//! FieldExpiry       expiry/hash_fields.rs  the hashes by the expiration of their next field
+//! AttributeIndex    index/cache_tags.rs    the entries by their cache tags
+//! EvictionState     eviction/state.rs      policy, rules and queues
+//! ObserverRegistry  observe/registry.rs    WATCH, blocked clients, hidden slots, the log, snapshots and fill leases
+//! ```
+//!
+//! This folder has the whole interface of `Db`. Work over many keys has types of its own, which borrow the database.
+//!
+//! ```text
+//! read         look-ups, and all that an entry tells, including its string
+//! put          writes of whole entries
+//! string_edit  edits of strings
+//! collections  typed editing of the other values
+//! rename       RENAME, COPY and MOVE
+//! remove       removal of keys and of whole slots, and the end of a TTL
+//! notify       the way of a change to the observers
+//! ```
+//!
+//! Single-threaded and without a clock: callers pass `now_ms`, and `keyspace` puts the database behind the shard's
+//! lock. Replaced and removed values go to `garbage`. The holder of the lock drops them after its release.
+//!
+//! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once, under its key's
+//! hash. An entry is in the expiry index if and only if it has an expiration, there under its
+//! deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may evict it;
+//! during a queue rebuild, evictable entries may be missing.
+
+pub mod collections;
+mod notify;
+pub mod put;
+mod read;
+mod remove;
+pub mod rename;
+pub mod string_edit;
+
+pub use self::read::{ReadEntry, StringValue};
+use crate::eviction::policy::Policy;
+use crate::eviction::state::EvictionState;
+use crate::expiry::hash_fields::FieldExpiry;
+use crate::expiry::index::ExpiryIndex;
+use crate::index::cache_tags::AttributeIndex;
+use crate::index::hash_index::Version;
+use crate::index::scan::{KeySampler, KeyScanner};
+use crate::key::ShardMap;
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
+use crate::memory::object::Object;
+use crate::memory::sparse_blocks::DefragState;
+use crate::memory::stats::{MemoryUsage, RemovalStats};
+use crate::observe::recent_misses::RecentMisses;
+use crate::observe::registry::ObserverRegistry;
+use crate::table::EntryTable;
+
+/// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers
+/// them. In a small shard they would take the whole allowance for free cells, and each write would move an entry.
+const INDEX_SLACK_BYTES: usize = 64 * 1024;
+
+/// A key's entry, valid until the index next changes. Debug builds check this at every use.
+#[derive(Clone, Copy, Debug)]
+pub struct Found {
+    pub(crate) handle: Handle,
+    version: Version,
+}
+
+/// The expiration of a key whose value is replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExpiryUpdate {
+    /// Keeps the present expiration, and the attributes as an edit does. A new entry has none.
+    Keep,
+    Clear,
+    /// Expires the key at this Unix time in ms.
+    At(u64),
+}
+
+/// A string to be stored.
+#[derive(Clone, Copy, Debug)]
+pub struct NewString<'a> {
+    pub bytes: &'a [u8],
+    /// The string was edited in place, so OBJECT ENCODING reports `raw`.
+    pub raw: bool,
+}
+
+/// One logical database in one shard; see the module.
+#[derive(Debug)]
+pub struct Db {
+    /// Memory usage or garbage may have changed since the last release of the shard's lock.
+    pub(crate) has_changed: bool,
+    /// Memory usage that the keyspace's totals contain.
+    pub(crate) published_usage: MemoryUsage,
+    pub(crate) table: EntryTable,
+    pub(crate) expiry: ExpiryIndex,
+    pub(crate) field_expiry: FieldExpiry,
+    pub(crate) attribute_index: AttributeIndex,
+    pub(crate) eviction: EvictionState,
+    pub(crate) observers: ObserverRegistry,
+    /// Source and progress of the entries' defragmentation.
+    pub(crate) defrag: DefragState,
+    /// The next defragmentation slice begins with the index, not with the entries.
+    pub(crate) defrag_index_next: bool,
+    pub(crate) garbage: Vec<Object>,
+    pub(crate) removals: RemovalStats,
+    /// The misses of commands, which show stampedes.
+    pub recent_misses: RecentMisses,
+    /// Buffers that operations reuse.
+    pub(crate) handle_buffer: Vec<Handle>,
+    pub(crate) scratch: Vec<u8>,
+}
+
+impl Db {
+    /// Creates an empty database. Expirations near `expiry_origin_ms` (Unix ms) take the fewest bytes.
+    pub fn new(shard_map: ShardMap, policy: Policy, expiry_origin_ms: u64) -> Self {
+        Self {
+            has_changed: true,
+            published_usage: MemoryUsage::default(),
+            table: EntryTable::new(shard_map, expiry_origin_ms),
+            expiry: ExpiryIndex::default(),
+            field_expiry: FieldExpiry::default(),
+            attribute_index: AttributeIndex::default(),
+            eviction: EvictionState::new(policy),
+            observers: ObserverRegistry::default(),
+            defrag: DefragState::default(),
+            defrag_index_next: false,
+            garbage: Vec::new(),
+            removals: RemovalStats::default(),
+            recent_misses: RecentMisses::default(),
+            handle_buffer: Vec::new(),
+            scratch: Vec::new(),
+        }
+    }
+
+    /// Number of entries, including stale ones and expired ones that were not removed yet. Entries of hidden slots
+    /// do not count.
+    pub fn entries(&self) -> usize {
+        self.table.index.entries() - self.observers.hidden_counts().0
+    }
+
+    /// Number of entries with an expiration. Entries of hidden slots do not count.
+    pub fn entries_with_ttl(&self) -> usize {
+        self.expiry.entries().saturating_sub(self.observers.hidden_counts().1)
+    }
+
+    /// Number of entries of a slot; 0 if the slot is hidden.
+    pub fn slot_entries(&self, slot: LocalSlot) -> usize {
+        if self.observers.is_hidden(slot) { 0 } else { self.table.index.slot_len(slot) }
+    }
+
+    /// The entry in a used cell.
+    #[inline]
+    pub(crate) fn found(&self, handle: Handle) -> Found {
+        Found { handle, version: self.table.index.version() }
+    }
+
+    /// The arena handle of an entry.
+    #[inline]
+    pub(crate) fn handle(&self, found: Found) -> Handle {
+        debug_assert!(
+            self.table.index.version() == found.version,
+            "the entry was found before the database changed"
+        );
+        found.handle
+    }
+
+    /// Number of hashes with an expiring field.
+    pub fn hashes_with_field_ttl(&self) -> usize {
+        self.field_expiry.index.entries()
+    }
+
+    /// Iterates over the visible keys.
+    pub fn scanner(&mut self) -> KeyScanner<'_> {
+        KeyScanner { table: &self.table, observers: &self.observers, handles: &mut self.handle_buffer }
+    }
+
+    /// Draws from the visible keys at random.
+    pub fn sampler(&self) -> KeySampler<'_> {
+        KeySampler { table: &self.table, observers: &self.observers }
+    }
+
+    /// Resident memory of this database in bytes, including free cells.
+    #[inline]
+    pub fn used_bytes(&self) -> usize {
+        self.table.arena.touched_bytes() + self.overhead_bytes() + self.table.objects.bytes()
+    }
+
+    /// Bytes of the indexes, eviction queues and observers: everything except entries and objects.
+    #[inline]
+    pub fn overhead_bytes(&self) -> usize {
+        let indexes = self.table.index.bytes() + self.expiry_index_bytes() + self.attribute_index.bytes();
+        indexes + self.eviction.queues.bytes() + self.observers.bytes()
+    }
+
+    /// The part of [`Db::overhead_bytes`] that expirations take.
+    pub fn expiry_index_bytes(&self) -> usize {
+        self.expiry.bytes() + self.field_expiry.index.bytes()
+    }
+
+    /// The part of [`Db::overhead_bytes`] that eviction queues and ghosts take.
+    pub fn ghost_bytes(&self) -> usize {
+        self.eviction.queues.bytes()
+    }
+
+    /// Bytes of free cells: resident memory that new entries fill first.
+    pub fn reusable_bytes(&self) -> usize {
+        let in_index = self.table.index.reusable_bytes().saturating_sub(INDEX_SLACK_BYTES);
+        in_index + self.table.arena.touched_bytes().saturating_sub(self.table.arena.live_bytes())
+    }
+
+    /// Memory of a slot in bytes, estimated from the mean entry.
+    pub fn slot_bytes(&self, slot: LocalSlot) -> usize {
+        (self.used_bytes() - self.reusable_bytes()) / self.table.index.entries().max(1)
+            * self.table.index.slot_len(slot)
+    }
+
+    /// Checks every invariant; for tests.
+    #[cfg(test)]
+    pub fn validate(&self) {
+        let table = &self.table;
+        table.arena.validate(self.defrag.retired_block());
+        table.index.validate(|handle| table.key_hash(handle).hash);
+        self.expiry.validate(|handle| table.deadline_ms(handle).unwrap());
+        let queued = self.eviction.queues.validate(&table.arena, |_, handle| table.footprint(handle));
+        assert_eq!(table.index.entries(), table.arena.live_count());
+        let used = || (0..table.arena.block_count()).flat_map(|block| table.arena.used_cells(block, 0));
+        self.field_expiry.validate(table, used());
+        self.attribute_index.validate(table, used());
+        let mut with_ttl = 0;
+        let mut evictable = 0;
+        let mut objects = 0;
+        for handle in used() {
+            let indexed = table.index.find(table.key_hash(handle), |other| other == handle);
+            assert!(indexed.is_some(), "an entry is missing in the index");
+            with_ttl += usize::from(table.expires_at_ms(handle).is_some());
+            evictable += usize::from(self.eviction.is_evictable(table, &self.observers, handle));
+            objects += usize::from(table.object_number(handle).is_some());
+        }
+        table.objects.validate(objects);
+        self.observers.validate(table);
+        assert_eq!(with_ttl, self.expiry.entries());
+        assert!(
+            self.eviction.queue_rebuild_block.is_some() || evictable == queued,
+            "{evictable} evictable, {queued} queued"
+        );
+    }
+}

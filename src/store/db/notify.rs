@@ -1,0 +1,179 @@
+//! The way of a change to the [observers](crate::observe) of a database. Every change of a key passes through here.
+//!
+//! Without observers, a change costs one test.
+
+use super::{Db, Found};
+use crate::entry;
+use crate::index::KeyHash;
+use crate::key::Key;
+use crate::memory::arena::Handle;
+use crate::observe::change::{Cause, Change, Edit, KeyState};
+use crate::observe::fill_registry::FillRegistry;
+use crate::observe::observers::Observers;
+use crate::observe::registry::ObserverRegistry;
+use crate::transfer::changes::LogWriter;
+use crate::transfer::encode::EntryEncoder;
+
+impl Db {
+    /// The observers of this database.
+    #[inline]
+    pub fn observers(&self) -> &ObserverRegistry {
+        &self.observers
+    }
+
+    /// The observers, for changes. The release of the lock then publishes their memory.
+    #[inline]
+    pub fn observers_mut(&mut self) -> &mut ObserverRegistry {
+        self.has_changed = true;
+        &mut self.observers
+    }
+
+    /// The fill leases, for changes.
+    #[inline]
+    pub fn fill_leases(&mut self) -> FillRegistry<'_> {
+        let Self { observers, table, has_changed, .. } = self;
+        FillRegistry { observers, shard_map: &table.shard_map, has_changed }
+    }
+
+    /// Encodes entries for another node.
+    pub(crate) fn encoder(&mut self) -> EntryEncoder<'_> {
+        let Self { table, eviction, has_changed, .. } = self;
+        EntryEncoder { table, queues: &mut eviction.queues, has_changed }
+    }
+
+    /// Writes to the replication log; `None` if no other node replicates a slot.
+    #[inline]
+    pub(crate) fn log_writer(&mut self) -> Option<LogWriter<'_>> {
+        let Self { observers, table, eviction, has_changed, .. } = self;
+        let encoder = EntryEncoder { table, queues: &mut eviction.queues, has_changed };
+        Some(LogWriter { log: observers.log_mut()?, encoder })
+    }
+
+    /// Attaches the observers of a replaced database; see [`ObserverRegistry::adopt`].
+    pub(crate) fn adopt_observers(&mut self, taken: Box<Observers>, other: Option<&Self>, now_ms: u64) {
+        self.has_changed = true;
+        self.observers.adopt(taken, &self.table, other.map(|db| &db.table), now_ms);
+    }
+
+    /// Whether a write of the key should wait for the next steps of a snapshot. Otherwise it would hold the shard's
+    /// lock for long, or add to a full buffer.
+    pub fn delays_write(&mut self, key: &Key<'_>) -> bool {
+        let Some(open) = self.observers.open_slot_mut() else { return false };
+        open.delays_write(&self.table, key)
+    }
+
+    /// Saves the old state of a key if a snapshot still needs it. Call it before each change of the key.
+    #[inline]
+    pub(super) fn before_change(&mut self, hashed: KeyHash, handle: Option<Handle>) {
+        if let Some(open) = self.observers.open_slot_mut() {
+            open.preserve(&self.table, hashed, handle);
+        }
+    }
+
+    /// Notifies the observers that a write has created or replaced an entry.
+    #[inline(always)]
+    pub(super) fn notify_write(
+        &mut self,
+        key: &Key<'_>,
+        entry: Handle,
+        before: KeyState,
+        expires_at_ms: Option<u64>,
+        edit: Edit,
+    ) {
+        if self.observers.is_active() {
+            let after = KeyState::of(expires_at_ms);
+            self.notify_observers(&Change {
+                slot: key.hashed.slot,
+                key: key.bytes,
+                before,
+                after,
+                entry: Some(entry),
+                edit,
+                cause: Cause::Write,
+            });
+        }
+    }
+
+    /// Notifies the observers that an entry was edited in place. Its expiration is the same as before.
+    #[inline]
+    pub(super) fn notify_edit(&mut self, key: &Key<'_>, found: Found, edit: Edit) {
+        if self.observers.is_active() {
+            self.notify_observed_edit(key, found, edit);
+        }
+    }
+
+    #[cold]
+    fn notify_observed_edit(&mut self, key: &Key<'_>, found: Found, edit: Edit) {
+        let state = KeyState::of(self.expires_at_ms(found));
+        let slot = key.hashed.slot;
+        let entry = Some(self.handle(found));
+        self.notify_observers(&Change {
+            slot,
+            key: key.bytes,
+            before: state,
+            after: state,
+            entry,
+            edit,
+            cause: Cause::Write,
+        });
+    }
+
+    /// Notifies the observers of an entry that is about to be removed.
+    #[inline(never)]
+    pub(super) fn notify_removal(&mut self, hashed: KeyHash, handle: Handle, cause: Cause) {
+        if let Some(open) = self.observers.open_slot_mut() {
+            open.preserve_removed(&self.table, hashed, handle);
+        }
+        let before = KeyState::of(self.table.expires_at_ms(handle));
+        // Clients have seen the end of a stale entry at its TTL.
+        let is_stale = entry::is_marked_stale(self.table.arena.cell(handle));
+        let key: Box<[u8]> = self.table.key(handle).into();
+        self.notify_observers(&Change {
+            slot: hashed.slot,
+            key: &key,
+            before,
+            after: KeyState::Absent,
+            entry: None,
+            edit: if is_stale { Edit::Unwatched } else { Edit::Whole },
+            cause,
+        });
+    }
+
+    #[inline(never)]
+    pub(super) fn notify_observers(&mut self, change: &Change<'_>) {
+        let Some(observers) = self.observers.get_mut() else { return };
+        self.has_changed |= observers.notify(change);
+        // Replicas remove expired keys on their own.
+        if change.cause != Cause::Expiry
+            && let Some(mut writer) = self.log_writer()
+            && writer.log.has_slot(change.slot)
+        {
+            writer.add_change(change);
+        }
+    }
+
+    /// See [`LogWriter::add_access`].
+    #[inline(never)]
+    pub(crate) fn log_first_access(&mut self, handle: Handle) {
+        if let Some(mut writer) = self.log_writer() {
+            writer.add_access(handle);
+        }
+    }
+
+    /// Sends a key as a whole in the next block, if its slot is logged.
+    pub(crate) fn log_whole_key(&mut self, key: &Key<'_>) {
+        if let Some(mut writer) = self.log_writer() {
+            writer.add_whole_key(key);
+        }
+    }
+
+    /// Records that a client deletes a key, which revokes its lease. The key usually is missing during a fill, so there
+    /// is no change that observers could see.
+    pub fn record_deletion(&mut self, key: &Key<'_>, now_ms: u64) {
+        self.fill_leases().revoke_key(key.bytes);
+        // A key expires a little later on a replica. A failover must not bring it back in that time.
+        if self.observers.log().is_some() && self.table.peek_unexpired(key, now_ms).is_none() {
+            self.log_whole_key(key);
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Look-ups of keys, and all that an entry tells. Commands read stored strings only through this file.
+
+use bytes::Bytes;
+
+use super::{Db, Found};
+use crate::attributes::{Attributes, Freshness};
+use crate::entry::{self, EntryKind, Metadata, Queue};
+use crate::key::Key;
+use crate::memory::arena::Handle;
+use crate::memory::object::ObjectTable;
+use crate::table::access_clock;
+use crate::value::{Value, ValueRef, ValueType};
+
+/// A stored string.
+#[derive(Clone, Copy, Debug)]
+pub enum StringValue<'a> {
+    Inline(&'a [u8]),
+    /// It can be shared without copying.
+    Shared(&'a Bytes),
+}
+
+/// A fresh entry that a read has found.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadEntry<'a> {
+    pub found: Found,
+    /// The read has found the highest frequency and the present access clock, and so has changed nothing.
+    pub is_hot: bool,
+    cell: &'a [u8],
+    objects: &'a ObjectTable,
+}
+
+impl<'a> ReadEntry<'a> {
+    /// The entry's string; `None` if the value has another type.
+    #[inline(always)]
+    pub fn string(self) -> Option<StringValue<'a>> {
+        string_in(self.cell, self.objects)
+    }
+}
+
+impl Db {
+    /// Finds the key's entry, even an expired one.
+    #[inline(always)]
+    pub fn peek(&self, key: &Key<'_>) -> Option<Found> {
+        self.table.peek(key).map(|handle| self.found(handle))
+    }
+
+    /// Finds the key's entry if it is fresh. An expired entry is removed. A stale one stays, until a write replaces it.
+    #[inline(always)]
+    pub fn find(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
+        let found = self.peek(key)?;
+        if self.is_fresh(found, now_ms) {
+            return Some(found);
+        }
+        self.expire_found(key.hashed, found, now_ms);
+        None
+    }
+
+    /// Finds the key's entry if it is fresh. An expired entry is not removed.
+    #[cold]
+    pub fn peek_live(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
+        self.peek(key).filter(|&found| self.is_fresh(found, now_ms))
+    }
+
+    /// Finds the key's entry if it is stale.
+    pub fn peek_stale(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
+        self.peek(key).filter(|found| self.table.freshness(found.handle, now_ms) == Freshness::Stale)
+    }
+
+    /// Finds the key's entry if it is fresh, and if [`Db::touch`] would change nothing.
+    pub fn peek_touched(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
+        let is_touched =
+            |found: &Found| entry::is_touched(self.table.arena.cell(found.handle), access_clock(now_ms));
+        self.peek(key).filter(|found| self.is_fresh(*found, now_ms) && is_touched(found))
+    }
+
+    /// Records an access: frequency and access clock.
+    pub fn touch(&mut self, found: Found, now_ms: u64) {
+        let handle = self.handle(found);
+        let cell = self.table.arena.cell_mut(handle);
+        let is_first = is_unread(cell);
+        entry::touch(cell, access_clock(now_ms));
+        if is_first && self.observers.is_active() {
+            self.log_first_access(handle);
+        }
+    }
+
+    /// [`Db::find`] and [`Db::touch`] in one step. Passes the entry to `with`.
+    #[inline(always)]
+    pub fn read<R>(
+        &mut self,
+        key: &Key<'_>,
+        now_ms: u64,
+        with: impl FnOnce(ReadEntry<'_>) -> R,
+    ) -> Option<R> {
+        let mut found = self.found(key.probable_entry);
+        let cell =
+            match self.table.arena.peek_mut(found.handle).filter(|cell| entry::holds_key(cell, key.bytes)) {
+                Some(cell) => cell,
+                None => {
+                    found.handle = self.table.search(key)?;
+                    self.table.arena.cell_mut(found.handle)
+                }
+            };
+        if entry::expires_at_ms(cell, self.table.expiry_origin_ms)
+            .is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+        {
+            self.expire_found(key.hashed, found, now_ms);
+            return None;
+        }
+        let is_first = self.observers.is_active() && is_unread(cell);
+        let is_hot = !entry::touch(cell, access_clock(now_ms));
+        let result = with(ReadEntry { found, is_hot, cell, objects: &self.table.objects });
+        if is_first {
+            self.log_first_access(found.handle);
+        }
+        Some(result)
+    }
+
+    /// As [`Db::read`], for an entry that was found in another way. It records no access.
+    pub fn read_entry(&self, found: Found) -> ReadEntry<'_> {
+        ReadEntry {
+            found,
+            is_hot: false,
+            cell: self.table.arena.cell(self.handle(found)),
+            objects: &self.table.objects,
+        }
+    }
+
+    /// The key of an entry.
+    #[inline]
+    pub fn key(&self, found: Found) -> &[u8] {
+        self.table.key(self.handle(found))
+    }
+
+    /// The type of an entry's value.
+    #[inline(always)]
+    pub fn value_type(&self, found: Found) -> ValueType {
+        self.table.value_type(self.handle(found))
+    }
+
+    /// Borrows the value without counting an access.
+    #[inline]
+    pub fn value(&self, found: Found) -> ValueRef<'_> {
+        self.table.value(self.handle(found))
+    }
+
+    /// The string that an entry holds; empty if the value has another type.
+    #[inline]
+    pub fn string(&self, found: Found) -> &[u8] {
+        let cell = self.table.arena.cell(self.handle(found));
+        match entry::kind(cell) {
+            EntryKind::Inline => entry::payload(cell),
+            EntryKind::Object | EntryKind::Packed => {
+                shared_in(cell, &self.table.objects).map_or(&[], |bytes| bytes.as_ref())
+            }
+        }
+    }
+
+    /// The string that an entry holds; `None` if the value has another type.
+    #[inline(always)]
+    pub fn string_value(&self, found: Found) -> Option<StringValue<'_>> {
+        string_in(self.table.arena.cell(self.handle(found)), &self.table.objects)
+    }
+
+    /// The entry's string if it is an object, and can be shared without copying.
+    #[inline]
+    pub fn shared_string(&self, found: Found) -> Option<&Bytes> {
+        shared_in(self.table.arena.cell(self.handle(found)), &self.table.objects)
+    }
+
+    /// Whether the string was edited in place, so that OBJECT ENCODING reports `raw`.
+    pub fn is_raw(&self, found: Found) -> bool {
+        entry::is_raw(self.table.arena.cell(self.handle(found)))
+    }
+
+    /// The attributes of an entry.
+    #[inline]
+    pub fn attributes(&self, found: Found) -> Attributes<'_> {
+        self.table.attributes(self.handle(found))
+    }
+
+    /// The expiration, encoding and attributes of an entry.
+    #[inline]
+    pub fn metadata(&self, found: Found) -> Metadata<'_> {
+        self.table.metadata(self.handle(found))
+    }
+
+    /// Whether an entry is neither stale nor expired.
+    #[inline(always)]
+    pub fn is_fresh(&self, found: Found, now_ms: u64) -> bool {
+        self.table.is_fresh(self.handle(found), now_ms)
+    }
+
+    /// When the entry's TTL ends, in Unix ms.
+    #[inline]
+    pub fn expires_at_ms(&self, found: Found) -> Option<u64> {
+        self.table.expires_at_ms(self.handle(found))
+    }
+
+    /// Sets the access clock of an entry, and leaves its frequency as it is.
+    pub fn reset_idle_time(&mut self, found: Found, now_ms: u64) {
+        let handle = self.handle(found);
+        entry::set_access_clock(self.table.arena.cell_mut(handle), access_clock(now_ms));
+    }
+
+    /// Seconds since the last access. The 16-bit access clock wraps after 18 hours.
+    pub fn idle_seconds(&self, found: Found, now_ms: u64) -> u64 {
+        self.table.idle_seconds(self.handle(found), now_ms)
+    }
+
+    /// Accesses since eviction last examined the entry, 0 to 3.
+    pub fn frequency(&self, found: Found) -> u8 {
+        entry::frequency(self.table.arena.cell(self.handle(found)))
+    }
+
+    /// Memory of an entry in bytes: cell, object, and its share of the indexes.
+    pub fn entry_bytes(&self, found: Found) -> usize {
+        let expiry = if self.expires_at_ms(found).is_some() { size_of::<Handle>() } else { 0 };
+        self.table.footprint(self.handle(found)) + 6 + expiry + self.attributes(found).index_bytes()
+    }
+}
+
+/// Whether the next access is the first one of a new entry, which replicas must learn of.
+#[inline(always)]
+fn is_unread(cell: &[u8]) -> bool {
+    entry::frequency(cell) == 0 && entry::queue(cell) != Queue::Main
+}
+
+#[inline(always)]
+fn string_in<'a>(cell: &'a [u8], objects: &'a ObjectTable) -> Option<StringValue<'a>> {
+    match entry::kind(cell) {
+        EntryKind::Inline => Some(StringValue::Inline(entry::payload(cell))),
+        EntryKind::Object | EntryKind::Packed => shared_in(cell, objects).map(StringValue::Shared),
+    }
+}
+
+fn shared_in<'a>(cell: &[u8], objects: &'a ObjectTable) -> Option<&'a Bytes> {
+    if entry::kind(cell) != EntryKind::Object {
+        return None;
+    }
+    match &objects.existing(entry::object_number(cell)).value {
+        Value::Str(bytes) => Some(bytes),
+        _ => None,
+    }
+}

@@ -1,0 +1,47 @@
+//! The bound on the fill leases of all shards, and the observers of slots that leave this node.
+
+use crate::keyspace::Keyspace;
+use crate::transfer::dirty_keys::MIGRATION_DB;
+use larder_base::slot::Slot;
+
+/// Memory for the leases of a database, shared equally by the shards.
+const LEASES_BYTES_MAX: usize = 8 << 20;
+/// Leases are not evicted, so a database has at most this part of `maxmemory` for them: all 16 have a quarter.
+const MAXMEMORY_PARTS: u64 = 64;
+
+impl Keyspace {
+    /// Memory for the leases of one database.
+    pub fn fill_leases_bytes_max(&self) -> usize {
+        match self.limit_bytes() {
+            0 => LEASES_BYTES_MAX,
+            limit_bytes => LEASES_BYTES_MAX.min((limit_bytes / MAXMEMORY_PARTS) as usize),
+        }
+    }
+
+    /// Forgets the leases of slots that leave this node. A slot may return, and this node does not see the deletions in
+    /// between.
+    pub fn forget_fill_leases(&self, is_lost: impl Fn(Slot) -> bool) {
+        for number in 0..self.shards() {
+            if let Some(db) = self.lock(number).existing_db_mut(MIGRATION_DB)
+                && let Some(table) = db.fill_leases().table()
+            {
+                let shard_map = self.shard_map().of_shard(number);
+                for key in table.keys_where(|key| is_lost(shard_map.slot_of(key))) {
+                    table.remove(&key);
+                }
+            }
+        }
+    }
+
+    /// Invalidates WATCH for the keys of slots that leave this node, since their later changes happen elsewhere.
+    pub fn invalidate_watched(&self, is_lost: impl Fn(Slot) -> bool) {
+        for number in 0..self.shards() {
+            if let Some(db) = self.lock(number).existing_db_mut(MIGRATION_DB)
+                && let Some(observers) = db.observers.get()
+            {
+                let shard_map = self.shard_map().of_shard(number);
+                observers.invalidate_watched(|key| is_lost(shard_map.slot_of(key)));
+            }
+        }
+    }
+}
