@@ -70,8 +70,10 @@ impl Repair {
             while let Some(from) = next {
                 let now_ms = hub.clock.wall_ms();
                 let cost = &mut self.cost;
-                next =
-                    with_db(&hub, slot, |db| CopyRepair::new(db).log_expiring_step(number, from, resent, now_ms, cost)).await;
+                next = with_db(&hub, slot, |db| {
+                    CopyRepair::new(db).log_expiring_step(number, from, resent, now_ms, cost)
+                })
+                .await;
                 if self.cost >= REPAIR_BATCH_KEYS {
                     self.wait_for_replica().await?;
                 } else if next.is_some() {

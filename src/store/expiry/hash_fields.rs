@@ -256,7 +256,8 @@ mod tests {
             });
         }
         db.observers.take_events();
-        SlotRole::new(db, db.table.shard_map.key(b"hidden").hashed.slot).hide();
+        let slot = db.table.shard_map.key(b"hidden").hashed.slot;
+        SlotRole::new(&mut db, slot).hide();
         assert!(!ActiveExpiry::new(&mut db).expire_fields(START_MS + 2, 100));
         let events = db.observers.take_events();
         let events: Vec<(KeyEvent, &[u8])> = events.iter().map(|(event, key)| (*event, &**key)).collect();

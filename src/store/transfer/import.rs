@@ -576,7 +576,6 @@ impl<'a> HiddenKey<'a> {
     }
 
     /// Writes bytes into an imported string. Returns false if the key is no string of at least `offset` bytes.
-    ///
     fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ImportError> {
         let Self { db, key } = self;
         let is_string = |found: &Found| db.value_type(*found) == ValueType::String;
