@@ -3,8 +3,9 @@
 //! - [`cluster`]: starts the cluster node, and keeps its files in `dir`
 //! - `security`: loads users and certificates, and reloads them
 //! - `systemd`: tells systemd when the server is ready, and what it waits for
+#![warn(unreachable_pub)]
 
-pub mod cluster;
+mod cluster;
 mod security;
 mod systemd;
 

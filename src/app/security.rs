@@ -23,7 +23,7 @@ use larder_hub::security::reloads::Reloaded;
 pub(super) const FILE_CHECK: Duration = Duration::from_secs(1);
 
 /// Applies CONFIG SET to the default user and to TLS.
-pub fn follow_config(hub: &Arc<Hub>) {
+pub(crate) fn follow_config(hub: &Arc<Hub>) {
     let weak = Arc::downgrade(hub);
     hub.config.on_change(Box::new(move |before: &Config, after: &Config| {
         let Some(hub) = weak.upgrade() else { return Ok(()) };
@@ -48,7 +48,7 @@ pub fn follow_config(hub: &Arc<Hub>) {
 ///
 /// # Errors
 /// One line with the parameter or the line at fault.
-pub fn start(hub: &Arc<Hub>, inherited: Option<LocalUsers>) -> anyhow::Result<SyncSender<()>> {
+pub(crate) fn start(hub: &Arc<Hub>, inherited: Option<LocalUsers>) -> anyhow::Result<SyncSender<()>> {
     let config = hub.config.load();
     load_certificates(hub, &config)?;
     sources::load(hub, NO_CALLER)?;

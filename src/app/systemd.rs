@@ -47,7 +47,7 @@ impl Progress {
 }
 
 /// Starts the thread that reports status and progress for the rest of the process.
-pub fn start(hub: &Arc<Hub>) -> io::Result<()> {
+pub(crate) fn start(hub: &Arc<Hub>) -> io::Result<()> {
     if env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(());
     }
@@ -58,12 +58,12 @@ pub fn start(hub: &Arc<Hub>) -> io::Result<()> {
 }
 
 /// Reports that the start is complete.
-pub fn report_ready() {
+pub(crate) fn report_ready() {
     notify(NotifyState::Ready);
 }
 
 /// Reports that the process will end, unless it replaces its program.
-pub fn report_stopping(hub: &Hub) {
+pub(crate) fn report_stopping(hub: &Hub) {
     if !is_upgrading(hub) {
         notify(NotifyState::Stopping);
     }

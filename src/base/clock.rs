@@ -89,11 +89,13 @@ impl Clock {
     }
 
     /// Unix time in milliseconds; 0 if the system clock is set before 1970.
+    #[inline]
     pub fn wall_ms(&self) -> u64 {
         self.wall_us() / 1000
     }
 
     /// Unix time in microseconds; 0 if the system clock is set before 1970.
+    #[inline]
     pub fn wall_us(&self) -> u64 {
         let stopped_us = self.stopped_wall_us.load(Ordering::Relaxed);
         if stopped_us != 0 {
@@ -121,6 +123,7 @@ impl Clock {
     }
 
     /// Nanoseconds since this clock was created; never goes back.
+    #[inline]
     pub fn mono_ns(&self) -> u64 {
         match &self.manual {
             Some(manual) => manual.ms.load(Ordering::Relaxed) * 1_000_000,

@@ -1,8 +1,8 @@
 //! Building blocks for all other crates, without Redis commands, sockets or keys.
 //!
 //! ```text
-//! clock    wall, monotonic and boot time     num          integers and doubles as Redis formats them
-//! rng      seedable random numbers           long_double  arithmetic of INCRBYFLOAT
+//! clock    wall, monotonic and boot time     num/         integers and doubles as Redis formats them
+//! rng      seedable random numbers           buffer       fast work on byte buffers
 //! lock     mutexes without poisoning         text         numbers and names for people
 //! slot     hash tag, CRC16, hash slot        glob         patterns of KEYS, SCAN and PSUBSCRIBE
 //! limits   shared fixed bounds               version      versions of Redis and Larder
@@ -10,7 +10,9 @@
 //! format   levels of the cluster's formats   file         creates files with safe modes
 //! rules/   options for keys with a prefix    os/          all that differs between Linux and macOS
 //! ```
+#![warn(unreachable_pub)]
 
+pub mod buffer;
 pub mod clock;
 pub mod cpu_yield;
 pub mod crc64;
@@ -19,7 +21,6 @@ pub mod format;
 pub mod glob;
 pub mod limits;
 pub mod lock;
-pub mod long_double;
 pub mod num;
 pub mod os;
 pub mod rng;

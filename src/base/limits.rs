@@ -346,6 +346,7 @@ pub const BUFFER_MIN_BYTES: u64 = 16 << 20;
 const BUFFER_MAX_BYTES: u64 = 64 << 20;
 
 /// The default limit for client buffers and for a Lua heap: a quarter of `maxmemory`, within 16 to 64 MB.
+#[inline]
 pub fn buffer_bytes(maxmemory_bytes: u64) -> u64 {
     if maxmemory_bytes == 0 {
         return BUFFER_MAX_BYTES;

@@ -49,7 +49,7 @@ impl Slot {
 
 /// The part of `key` that is hashed: the bytes between the first `{` and the next `}`, or the whole key if there
 /// are none.
-pub fn hash_tag(key: &[u8]) -> &[u8] {
+fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],

@@ -13,11 +13,11 @@ use crate::watch::events::EventsArgs;
 use crate::watch::top::TopArgs;
 
 /// Default timeout of a subcommand's steps.
-pub const STEP_SECONDS: u64 = 5;
+pub(crate) const STEP_SECONDS: u64 = 5;
 
 /// A subcommand.
 #[derive(Debug, Subcommand)]
-pub enum Task {
+pub(crate) enum Task {
     /// Send commands to a server, as redis-cli does; without a command, show a prompt
     Cli(Box<ConsoleArgs>),
     /// Exit with status 0 if a running server is ready, otherwise 1
@@ -89,7 +89,7 @@ pub enum Task {
 
 /// A subcommand of `larder cluster`.
 #[derive(Debug, Subcommand)]
-pub enum ClusterWord {
+pub(crate) enum ClusterWord {
     /// Run three nodes on this machine until Ctrl-C, with traffic, a crash and the healing
     Demo(DemoArgs),
     #[command(flatten)]
@@ -98,7 +98,7 @@ pub enum ClusterWord {
 
 /// The flags of `healthcheck`.
 #[derive(Debug, Args)]
-pub struct ProbeArgs {
+pub(crate) struct ProbeArgs {
     #[command(flatten)]
     pub server: ServerFlags,
     /// Timeout in seconds for connecting and for each reply
@@ -109,7 +109,7 @@ pub struct ProbeArgs {
 
 /// The flags for a connection. The short ones match redis-cli, so `-h` is the host.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct ServerFlags {
+pub(crate) struct ServerFlags {
     /// Server host [default: from the configuration]
     #[arg(short, long, value_name = "host")]
     pub host: Option<String>,

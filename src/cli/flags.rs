@@ -30,14 +30,14 @@ const SHORT_FLAGS: [&str; 4] = ["-p", "-v", "-V", "-h"];
 
 /// A command line, divided by its readers.
 #[derive(Debug, Default)]
-pub struct ServerWords {
+pub(crate) struct ServerWords {
     /// The configuration file, and the flags that are not parameters.
     pub for_clap: Vec<String>,
     pub settings: Vec<Setting>,
 }
 
 /// Divides the words behind the program's name. The error is one line for the user.
-pub fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
+pub(crate) fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
     let mut divided = ServerWords::default();
     let mut words = VecDeque::from(words.to_vec());
     while let Some(word) = words.pop_front() {

@@ -21,7 +21,7 @@ const ID_SHOWN: usize = 8;
 
 /// A verdict, and the members of the cluster.
 #[derive(Clone, Debug, Default)]
-pub struct HealthReport {
+pub(crate) struct HealthReport {
     pub health: Health,
     /// Empty for a single server.
     pub members: Vec<NodeRow>,
@@ -29,7 +29,7 @@ pub struct HealthReport {
 
 /// The content of `INFO health`.
 #[derive(Clone, Debug, Default)]
-pub struct HealthInfo {
+pub(crate) struct HealthInfo {
     /// Its members have only what the slot table says: id, name, address, and whether they are absent.
     pub report: HealthReport,
     /// Set at a gateway port: the client port of the same node, or empty if the node has not joined.
@@ -42,7 +42,7 @@ pub struct HealthInfo {
 
 impl HealthInfo {
     /// Asks a server at any of its ports, over a connection to `target`.
-    pub fn query(connection: &mut ServerConnection, target: &ServerTarget) -> anyhow::Result<Self> {
+    pub(crate) fn query(connection: &mut ServerConnection, target: &ServerTarget) -> anyhow::Result<Self> {
         let Some(mut info) = Self::parse(&connection.call_fields(&["INFO", "health"])?) else {
             require_larder(target)?;
             bail!("the server reports no health");
@@ -102,7 +102,7 @@ fn parse_shortfall(value: &str) -> Option<Shortfall> {
 
 impl HealthReport {
     /// The verdict of an overview.
-    pub fn of(overview: &Overview) -> Self {
+    pub(crate) fn of(overview: &Overview) -> Self {
         let health = Health {
             verdict: overview.health,
             reason: overview.reason.clone(),
@@ -112,12 +112,12 @@ impl HealthReport {
         Self { health, members: if overview.is_cluster { overview.nodes.clone() } else { Vec::new() } }
     }
 
-    pub fn member(&self, id: &str) -> Option<&NodeRow> {
+    pub(crate) fn member(&self, id: &str) -> Option<&NodeRow> {
         self.members.iter().find(|member| member.id == id)
     }
 
     /// The verdict, the next step, the failures that a cluster survives, and its absent members.
-    pub fn text(&self, now_ms: u64) -> String {
+    pub(crate) fn text(&self, now_ms: u64) -> String {
         let Health { verdict, reason, next_step, survivable_failures } = &self.health;
         let mut text = line("health", &format!("{}: {reason}", verdict.name()));
         if !next_step.is_empty() {
@@ -136,7 +136,7 @@ impl HealthReport {
     }
 
     /// The same as [`text`](Self::text) has, as a JSON object.
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let mut down = Vec::new();
         for member in self.members.iter().filter(|member| member.down_since_ms.is_some()) {
             down.push(json!({
@@ -157,7 +157,7 @@ impl HealthReport {
     }
 
     /// A text with the exit code of the verdict.
-    pub fn output(&self, text: String) -> Output {
+    pub(crate) fn output(&self, text: String) -> Output {
         let exit_code = match self.health.verdict {
             Verdict::Ok => 0,
             Verdict::Degraded => 2,
@@ -168,23 +168,23 @@ impl HealthReport {
 }
 
 /// The name, id and address of a member.
-pub fn label(member: &NodeRow) -> String {
+pub(crate) fn label(member: &NodeRow) -> String {
     format!("{} ({}) at {}", member.name, short(&member.id), member.address)
 }
 
 /// For an absent member, such as `down since 09:41:07 UTC, for 75 s`.
-pub fn downtime(member: &NodeRow, now_ms: u64) -> Option<String> {
+pub(crate) fn downtime(member: &NodeRow, now_ms: u64) -> Option<String> {
     let since_ms = member.down_since_ms?;
     let since = time_of_day(since_ms);
     Some(format!("down since {since} UTC, for {}", duration(now_ms.saturating_sub(since_ms))))
 }
 
 /// A line of a summary.
-pub fn line(name: &str, value: &str) -> String {
+pub(crate) fn line(name: &str, value: &str) -> String {
     format!("{name:<8} {value}\n")
 }
 
 /// The start of a node id.
-pub fn short(id: &str) -> String {
+pub(crate) fn short(id: &str) -> String {
     id.chars().take(ID_SHOWN).collect()
 }

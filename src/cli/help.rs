@@ -100,7 +100,7 @@ fn flag(param: &'static Param) -> Arg {
 }
 
 /// The answer to `--version` under the name of Redis's or Valkey's server, in the form that scripts parse.
-pub fn borrowed_version(product: &str, reported: RedisVersion) -> String {
+pub(crate) fn borrowed_version(product: &str, reported: RedisVersion) -> String {
     let own = version::with_commit();
     format!(
         "{product} server v={reported} sha=00000000:0 malloc=jemalloc bits={} build=0 larder {own}\n",
@@ -109,7 +109,7 @@ pub fn borrowed_version(product: &str, reported: RedisVersion) -> String {
 }
 
 /// The script that completes subcommands and flags in a shell.
-pub fn completions(shell: Shell) -> String {
+pub(crate) fn completions(shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command(), "larder", &mut script);
     String::from_utf8_lossy(&script).into_owned()

@@ -21,6 +21,7 @@
 //! - `output`: writes to the standard output and error, without the control characters in a server's texts
 //! - `signals`: Ctrl-C for subcommands that have to clean up
 //! - [`logging`]: the log of this process
+#![warn(unreachable_pub)]
 
 mod args;
 mod cluster;

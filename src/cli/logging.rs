@@ -46,7 +46,7 @@ fn open(path: &str) -> anyhow::Result<Arc<File>> {
 
 impl LogControl {
     /// Sets the minimum severity of log lines.
-    pub fn set_level(&self, level: LogLevel) -> anyhow::Result<()> {
+    fn set_level(&self, level: LogLevel) -> anyhow::Result<()> {
         Ok(self.level.reload(filter(level))?)
     }
 

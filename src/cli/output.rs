@@ -27,13 +27,13 @@ impl Output {
 /// The reader of the standard output has ended.
 #[derive(Debug, thiserror::Error)]
 #[error("the output is closed")]
-pub struct OutputClosed;
+pub(crate) struct OutputClosed;
 
 /// Writes a text to the standard output at once, with its control characters escaped.
 ///
 /// # Errors
 /// [`OutputClosed`], or those of the system.
-pub fn print(text: &[u8]) -> anyhow::Result<()> {
+pub(crate) fn print(text: &[u8]) -> anyhow::Result<()> {
     print_raw(escape_controls(text).as_bytes())
 }
 
@@ -41,7 +41,7 @@ pub fn print(text: &[u8]) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// [`OutputClosed`], or those of the system.
-pub fn print_raw(bytes: &[u8]) -> anyhow::Result<()> {
+pub(crate) fn print_raw(bytes: &[u8]) -> anyhow::Result<()> {
     let mut output = io::stdout();
     match output.write_all(bytes).and_then(|()| output.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(OutputClosed.into()),
@@ -53,12 +53,12 @@ pub fn print_raw(bytes: &[u8]) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Those of the system.
-pub fn say(text: &str) -> anyhow::Result<()> {
+pub(crate) fn say(text: &str) -> anyhow::Result<()> {
     unless_closed(print(text.as_bytes()))
 }
 
 /// Writes a line to the standard error, with its control characters escaped.
-pub fn complain(line: &str) {
+pub(crate) fn complain(line: &str) {
     // There is no other place to report a failure.
     let _ = writeln!(io::stderr(), "{}", escape_controls(line.as_bytes()));
 }
@@ -67,13 +67,13 @@ pub fn complain(line: &str) {
 ///
 /// # Errors
 /// All others.
-pub fn unless_closed<T: Default>(outcome: anyhow::Result<T>) -> anyhow::Result<T> {
+pub(crate) fn unless_closed<T: Default>(outcome: anyhow::Result<T>) -> anyhow::Result<T> {
     outcome.or_else(|error| if error.is::<OutputClosed>() { Ok(T::default()) } else { Err(error) })
 }
 
 /// Escapes all that a terminal would obey, except tabs and the ends of lines. JSON stays valid: those characters that
 /// it may have unescaped get its own form, such as `\u009b`.
-pub fn escape_controls(text: &[u8]) -> String {
+pub(crate) fn escape_controls(text: &[u8]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for chunk in text.utf8_chunks() {
         let valid = chunk.valid();

@@ -17,7 +17,7 @@ const LINE_BYTES_MAX: u64 = 4096;
 
 /// A check of a running server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Probe {
+pub(crate) struct Probe {
     pub target: ServerTarget,
     /// Address of `/readyz`; `None` if it is disabled or unknown.
     pub readiness: Option<Endpoint>,
@@ -25,7 +25,7 @@ pub struct Probe {
 
 impl Probe {
     /// Runs the check. The error is one line for the user.
-    pub fn run(&self) -> anyhow::Result<()> {
+    pub(crate) fn run(&self) -> anyhow::Result<()> {
         let mut connection = ServerConnection::open_without_login(&self.target)?;
         if let Some(words) = self.target.auth_command() {
             // The reply does not matter, because a command may have changed the password of a healthy server.

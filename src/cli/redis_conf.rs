@@ -21,7 +21,7 @@ const SETTINGS_MAX: usize = 10_000;
 
 /// A `redis.conf` as TOML, with all that the operator should know about it.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Imported {
+pub(crate) struct Imported {
     /// The configuration file for Larder.
     pub toml: String,
     /// One line each, the important ones first.
@@ -32,7 +32,7 @@ pub struct Imported {
 ///
 /// # Errors
 /// A quote is not closed.
-pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
+pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
     let mut bytes = Vec::new();
     let mut ranges = Vec::new();
     inline::split(line, &mut bytes, &mut ranges)?;
@@ -42,7 +42,7 @@ pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
 /// Joins the words behind a parameter's name to one value.
 ///
 /// A quoted rule of `user` must stay one rule. Otherwise the password in `">my nopass"` would open the user.
-pub fn join_values(name: &str, values: &[String]) -> anyhow::Result<String> {
+pub(crate) fn join_values(name: &str, values: &[String]) -> anyhow::Result<String> {
     if !name.eq_ignore_ascii_case("user") {
         return Ok(values.join(" "));
     }
@@ -59,7 +59,7 @@ pub fn join_values(name: &str, values: &[String]) -> anyhow::Result<String> {
 }
 
 /// Parses the lines of the file `name`. The errors never repeat a line, because it may have a password.
-pub fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
+pub(crate) fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
     let mut settings = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {
         if line.starts_with(b"#") {
@@ -89,7 +89,7 @@ pub fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
 }
 
 /// Replaces each `include` of a `redis.conf` or of the command line by the settings of its files.
-pub fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>> {
+pub(crate) fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>> {
     let is_include = |setting: &Setting| {
         setting.is_named("include") && matches!(setting.source, Source::RedisConf | Source::Flag)
     };
@@ -134,7 +134,7 @@ fn matching_files(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// A TOML file that results in the same configuration: the parameters that were set, and Redis's defaults.
-pub fn convert(startup: &Startup) -> String {
+pub(crate) fn convert(startup: &Startup) -> String {
     let defaults = Config::default();
     let mut toml = String::new();
     for param in param::effective() {

@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 ///
 /// # Errors
 /// Those of the system.
-pub fn watch() -> io::Result<Receiver<()>> {
+pub(crate) fn watch() -> io::Result<Receiver<()>> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let inside = runtime.enter();
     let mut terminate = signal(SignalKind::terminate())?;

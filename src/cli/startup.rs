@@ -16,7 +16,7 @@ use larder_config::sources::{self, Setting, Startup};
 use larder_config::types::BindAddress;
 
 /// The sources of a configuration.
-pub struct Sources {
+pub(crate) struct Sources {
     /// A TOML file or a `redis.conf`.
     pub file: Option<PathBuf>,
     /// From the environment and the flags.
@@ -26,7 +26,7 @@ pub struct Sources {
 
 impl Sources {
     /// The environment, with the file of the command line, or else that of the variable.
-    pub fn new(file: Option<&PathBuf>, environment: &Environment) -> Self {
+    pub(crate) fn new(file: Option<&PathBuf>, environment: &Environment) -> Self {
         Self {
             file: file.cloned().or_else(|| environment.file.as_ref().map(PathBuf::from)),
             settings: environment.settings.clone(),
@@ -35,7 +35,7 @@ impl Sources {
     }
 
     /// Reads the files, and checks all settings. The error has one line for each mistake.
-    pub fn configure(&self) -> anyhow::Result<Startup> {
+    pub(crate) fn configure(&self) -> anyhow::Result<Startup> {
         let (mut settings, dialect) = self.read()?;
         for setting in &mut settings {
             resolve_host_names(setting)?;
@@ -58,7 +58,7 @@ impl Sources {
     }
 
     /// As [`configure`](Self::configure), for a server. It also fails if that would be open against its settings.
-    pub fn configure_server(&self) -> anyhow::Result<Startup> {
+    pub(crate) fn configure_server(&self) -> anyhow::Result<Startup> {
         let mut startup = self.configure()?;
         // The rules of users name commands, so the table must be installed.
         families::table();
@@ -67,7 +67,7 @@ impl Sources {
     }
 
     /// The value of `redis-version`, whatever mistakes the other settings have.
-    pub fn reported_version(&self) -> anyhow::Result<RedisVersion> {
+    pub(crate) fn reported_version(&self) -> anyhow::Result<RedisVersion> {
         let (mut settings, _) = self.read()?;
         settings.retain(|setting| setting.is_named("redis-version"));
         Ok(sources::configure(&settings, Dialect::Larder)?.config.redis_version)
@@ -120,7 +120,7 @@ fn resolve_host_names(setting: &mut Setting) -> anyhow::Result<()> {
 }
 
 /// Checks one file without the environment, and converts it to TOML. The error has one line for each mistake.
-pub fn examine(path: &Path) -> anyhow::Result<Imported> {
+pub(crate) fn examine(path: &Path) -> anyhow::Result<Imported> {
     let mut sources = Sources::new(Some(&path.to_owned()), &Environment::default());
     let (settings, dialect) = sources.read()?;
     let mut notes = Vec::new();

@@ -8,7 +8,7 @@ const GAP: &str = "  ";
 const CUT_WIDTH_MIN: usize = 18;
 
 /// A table with one row for each item. It is built column by column, the most important first.
-pub struct Table<'a, T> {
+pub(crate) struct Table<'a, T> {
     items: &'a [T],
     columns: Vec<Column>,
 }
@@ -21,17 +21,17 @@ struct Column {
 
 impl<'a, T> Table<'a, T> {
     /// A table without columns.
-    pub fn new(items: &'a [T]) -> Self {
+    pub(crate) fn new(items: &'a [T]) -> Self {
         Self { items, columns: Vec::new() }
     }
 
     /// Adds a column of texts, unless all are empty.
-    pub fn left(self, title: &str, cell: impl Fn(&T) -> String) -> Self {
+    pub(crate) fn left(self, title: &str, cell: impl Fn(&T) -> String) -> Self {
         self.with_column(title, cell, false)
     }
 
     /// Adds a column of numbers, unless all are empty.
-    pub fn right(self, title: &str, cell: impl Fn(&T) -> String) -> Self {
+    pub(crate) fn right(self, title: &str, cell: impl Fn(&T) -> String) -> Self {
         self.with_column(title, cell, true)
     }
 
@@ -45,13 +45,13 @@ impl<'a, T> Table<'a, T> {
     }
 
     /// The whole table, each line with its end.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.lines(usize::MAX).iter().map(|line| format!("{}\n", line.trim_end())).collect()
     }
 
     /// The titles and the rows, all of the same width. To stay within `max_width`, it cuts long texts, and then leaves
     /// out the last columns.
-    pub fn lines(&self, max_width: usize) -> Vec<String> {
+    pub(crate) fn lines(&self, max_width: usize) -> Vec<String> {
         let widths = self.widths(max_width);
         let line = |row: usize| {
             let cells = self.columns.iter().zip(&widths).map(|(column, width)| {
@@ -85,12 +85,12 @@ impl<'a, T> Table<'a, T> {
 }
 
 /// The width of a text in the cells of a terminal. A Chinese character has two.
-pub fn width_of(text: &str) -> usize {
+pub(crate) fn width_of(text: &str) -> usize {
     Span::raw(text).width()
 }
 
 /// The longest start of a text that takes at most `width` cells.
-pub fn start_within(text: &str, width: usize) -> &str {
+pub(crate) fn start_within(text: &str, width: usize) -> &str {
     let mut used = 0;
     for (at, char) in text.char_indices() {
         used += width_of(char.encode_utf8(&mut [0; 4]));
@@ -102,7 +102,7 @@ pub fn start_within(text: &str, width: usize) -> &str {
 }
 
 /// A text in at most `width` cells. If it was longer, it ends with `…`.
-pub fn cut(text: &str, width: usize) -> String {
+pub(crate) fn cut(text: &str, width: usize) -> String {
     if width_of(text) <= width {
         return text.to_owned();
     }

@@ -18,7 +18,7 @@ use larder_config::tls::{TlsFiles, TlsOverrides};
 use larder_config::types::BindAddress;
 
 /// The variables that apply where a subcommand has no flag.
-pub struct Defaults {
+pub(crate) struct Defaults {
     pub environment: Environment,
     /// From the variable of redis-cli.
     pub password: Option<String>,
@@ -26,7 +26,7 @@ pub struct Defaults {
 
 impl Defaults {
     /// The check of `larder healthcheck`.
-    pub fn healthcheck(&self, args: &ProbeArgs) -> anyhow::Result<Probe> {
+    pub(crate) fn healthcheck(&self, args: &ProbeArgs) -> anyhow::Result<Probe> {
         let flags = &args.server;
         let (target, config) = self.target(flags)?;
         // The configuration describes the page of its own server, not that of a server named by flags.
@@ -46,7 +46,7 @@ impl Defaults {
     }
 
     /// The server named by flags or by the configuration, and that configuration.
-    pub fn target(&self, flags: &ServerFlags) -> anyhow::Result<(ServerTarget, Config)> {
+    pub(crate) fn target(&self, flags: &ServerFlags) -> anyhow::Result<(ServerTarget, Config)> {
         let has_files = flags.cacert.is_some() || flags.cacertdir.is_some() || flags.cert.is_some();
         if !flags.tls && (has_files || flags.sni.is_some() || flags.insecure) {
             bail!("--cacert, --cacertdir, --cert, --sni and --insecure need --tls");
@@ -83,7 +83,7 @@ impl Defaults {
     }
 
     /// The password that the user has given for any server. An empty variable counts only for a named user.
-    pub fn given_password(&self, flags: &ServerFlags) -> Option<String> {
+    pub(crate) fn given_password(&self, flags: &ServerFlags) -> Option<String> {
         let variable = self.password.clone().filter(|password| !password.is_empty() || flags.user.is_some());
         flags.password.clone().or(variable)
     }
@@ -129,10 +129,10 @@ fn is_of_this_machine(ip: IpAddr, port: u16) -> bool {
 /// The server is a Redis or a Valkey, which have the same default port.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is not a Larder server; name one with --host and --port")]
-pub struct NotLarder(Endpoint);
+pub(crate) struct NotLarder(Endpoint);
 
 /// Fails with [`NotLarder`] if INFO shows another program. A server that refuses INFO passes.
-pub fn require_larder(target: &ServerTarget) -> anyhow::Result<()> {
+pub(crate) fn require_larder(target: &ServerTarget) -> anyhow::Result<()> {
     let info = ServerConnection::open(target)?.call_fields(&["INFO", "server"]);
     if info.is_ok_and(|fields| !fields.contains_key("larder_version")) {
         bail!(NotLarder(target.endpoint.clone()));
@@ -141,7 +141,7 @@ pub fn require_larder(target: &ServerTarget) -> anyhow::Result<()> {
 }
 
 /// The flags with which a subcommand reaches this endpoint.
-pub fn address_flags(endpoint: &Endpoint) -> String {
+pub(crate) fn address_flags(endpoint: &Endpoint) -> String {
     match endpoint {
         Endpoint::Tcp(host, port) => format!("-h {host} -p {port}"),
         Endpoint::Tls(host, port, _) => {
@@ -153,7 +153,7 @@ pub fn address_flags(endpoint: &Endpoint) -> String {
 
 /// Adds the address to each `larder cluster` command that a text has in backticks. Without it, the command would reach
 /// the server at the default port, which may be another one.
-pub fn with_address(text: &str, endpoint: &Endpoint) -> String {
+pub(crate) fn with_address(text: &str, endpoint: &Endpoint) -> String {
     let mut parts: Vec<String> = text.split('`').map(str::to_owned).collect();
     for command in parts.iter_mut().skip(1).step_by(2) {
         if command.starts_with("larder cluster ") {
@@ -164,7 +164,7 @@ pub fn with_address(text: &str, endpoint: &Endpoint) -> String {
 }
 
 /// A server's refusal that ends in `or use COMMAND FORCE`, with the flag in place of the command.
-pub fn with_force_flag(text: &str) -> String {
+pub(crate) fn with_force_flag(text: &str) -> String {
     match text.strip_suffix(" FORCE").and_then(|text| text.rsplit_once(" or use ")) {
         Some((reason, _)) => format!("{} or use --force", reason.trim_start_matches("ERR ")),
         None => text.to_owned(),

@@ -7,6 +7,7 @@
 //! tls         the certificates that a connection presents and accepts
 //! dns         host names
 //! ```
+#![warn(unreachable_pub)]
 
 pub mod connection;
 pub mod dns;

@@ -21,6 +21,7 @@
 //! - [`saved_node`]: the state that a node saves with its keys for a restart.
 //! - [`voters`]: the members that take part in Raft.
 //! - [`routing`]: the check before each command whether this node serves the slot.
+#![warn(unreachable_pub)]
 
 pub mod absences;
 pub mod bootstrap;
@@ -33,7 +34,7 @@ pub mod lease;
 pub mod owner_ages;
 pub mod placement;
 pub mod rebalance;
-pub mod replica_placement;
+mod replica_placement;
 pub mod routing;
 pub mod saved_node;
 pub mod slot_set;

@@ -66,7 +66,7 @@ pub fn place(owners: &[u16], candidates: &[Candidate]) -> Vec<u16> {
 
 /// Number of slots for each candidate: its share by weight, rounded by largest remainder. Ties go to the first
 /// on the ring. The sum is [`SLOT_COUNT`], or 0 if every weight is 0.
-pub fn quotas(candidates: &[Candidate]) -> Vec<u32> {
+pub(crate) fn quotas(candidates: &[Candidate]) -> Vec<u32> {
     let total: u128 = candidates.iter().map(|candidate| u128::from(candidate.weight)).sum();
     if total == 0 {
         return vec![0; candidates.len()];

@@ -31,7 +31,7 @@ const BY_PRIMARY_OVERFLOW_DIVISOR: u32 = 2;
 
 /// Whether present replicas move from nodes above their limit to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rebalance<'a> {
+pub(crate) enum Rebalance<'a> {
     Now {
         /// Candidates that have refused copies for lack of memory. They get new replicas last.
         out_of_memory: &'a [u16],
@@ -44,7 +44,7 @@ pub enum Rebalance<'a> {
 ///
 /// `owners` and `present` have the owner and the present replicas of each slot. Candidates without weight become
 /// no replicas.
-pub fn place_replicas(
+pub(crate) fn place_replicas(
     owners: &[u16],
     candidates: &[Candidate],
     count: usize,
@@ -93,7 +93,7 @@ pub fn place_replicas(
 
 /// As [`place_replicas`], but all slots of an owner get the same replicas: the next nodes in a ring in which the zones
 /// alternate. Returns `None` if that would overload a node, because the weights differ too much.
-pub fn place_by_primary(
+pub(crate) fn place_by_primary(
     owners: &[u16],
     candidates: &[Candidate],
     count: usize,

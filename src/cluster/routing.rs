@@ -44,6 +44,7 @@ impl RoutingView {
     }
 
     /// Owner of a slot, or `None` if it has none.
+    #[inline]
     pub fn owner(&self, slot: Slot) -> Option<&Member> {
         let at = self.owners.get(usize::from(slot.number()))?;
         self.table.members.get(usize::from(*at))
@@ -66,6 +67,7 @@ pub struct VersionedView {
 impl Deref for VersionedView {
     type Target = RoutingView;
 
+    #[inline]
     fn deref(&self) -> &RoutingView {
         &self.view
     }
@@ -233,6 +235,7 @@ impl SlotRouter {
     }
 
     /// Finds where a command on the slot must run. `view` must be the current one.
+    #[inline]
     pub fn locate<'a>(&self, view: &'a RoutingView, slot: Slot) -> SlotLocation<'a> {
         if self.serves(slot) {
             return SlotLocation::Local;

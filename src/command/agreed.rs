@@ -18,13 +18,13 @@ use larder_hub::cluster::{AdminError, AdminOutcome, AdminRequest};
 use larder_resp::error::Error;
 
 /// The kind of the ACL users: rules by the name of the user, with hashes in place of passwords.
-pub const USERS: &str = "users";
+pub(crate) const USERS: &str = "users";
 /// The kind of the function libraries: source code and functions, by the name of the library.
-pub const LIBRARIES: &str = "libraries";
+pub(crate) const LIBRARIES: &str = "libraries";
 /// The kind of the parameters that decide guarantees: values as CONFIG GET shows them, by name.
-pub const PARAMETERS: &str = "parameters";
+pub(crate) const PARAMETERS: &str = "parameters";
 /// The kind of the rules of PREFIX SET: their options, by prefix and database.
-pub const RULES: &str = "rules";
+pub(crate) const RULES: &str = "rules";
 
 /// Budgets for the names and values of each kind.
 const USERS_BYTES: usize = 120 * 1024;
@@ -42,7 +42,7 @@ const _: () = assert!(
 
 /// The effect of a change. Each step has room that those before it cannot fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
+pub(crate) enum Urgency {
     /// It may allow more than before.
     Grant,
     /// It takes permissions from a user, or replaces a password.
@@ -52,7 +52,7 @@ pub enum Urgency {
 }
 
 /// A change that a command has derived.
-pub struct Plan {
+pub(crate) struct Plan {
     pub entries: Entries,
     pub urgency: Urgency,
 }
@@ -69,14 +69,14 @@ fn budget_bytes(kind: &str, urgency: Urgency) -> usize {
 }
 
 /// New values by name; `None` removes one.
-pub type Entries = Vec<(String, Option<Arc<[u8]>>)>;
+pub(crate) type Entries = Vec<(String, Option<Arc<[u8]>>)>;
 
 /// Changes settings of one kind to the entries that `plan` derives from the state of this node. Returns the number of
 /// these entries, or `None` if the command must retry.
 ///
 /// # Errors
 /// Those of `plan`; the command is part of a transaction; the settings would be too large; no leader responds.
-pub fn change(
+pub(crate) fn change(
     cx: &mut Cx<'_>,
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
@@ -88,7 +88,7 @@ pub fn change(
 ///
 /// # Errors
 /// As [`change`].
-pub fn change_users(
+pub(crate) fn change_users(
     cx: &mut Cx<'_>,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
 ) -> Result<Option<usize>, Error> {

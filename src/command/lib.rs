@@ -13,10 +13,11 @@
 //! - `admin`: commands for connections, statistics, configuration and diagnosis.
 //! - `import_client`: runs commands for a snapshot or a primary, without a socket.
 //! - `cluster`: CLUSTER, and the gateway's plans for commands on several nodes.
+#![warn(unreachable_pub)]
 
 pub mod acl;
 pub mod admin;
-pub mod agreed;
+mod agreed;
 pub mod cache;
 pub mod cluster;
 pub mod core;
@@ -25,6 +26,6 @@ pub mod dispatch;
 pub mod families;
 pub mod import_client;
 pub mod new_settings;
-pub mod pubsub;
+mod pubsub;
 pub mod scripting;
 pub mod transaction;

@@ -99,7 +99,7 @@ pub fn is_paused(hub: &Hub, command: &Command, args: Args<'_>) -> bool {
 }
 
 /// Returns whether the command is EXEC, and CLIENT PAUSE WRITE blocks one of its commands.
-pub fn is_exec_paused(hub: &Hub, command: &Command, session: &Session) -> bool {
+pub(crate) fn is_exec_paused(hub: &Hub, command: &Command, session: &Session) -> bool {
     let has_paused_command = |transaction: &Transaction| {
         transaction.queue.iter().any(|(command, args)| is_paused(hub, command, args.as_args()))
     };

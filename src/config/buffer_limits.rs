@@ -15,6 +15,7 @@ pub struct ClientsLimit {
 
 impl ClientsLimit {
     /// The limit for this `maxmemory`; 0 for none.
+    #[inline]
     pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
         match self.is_percentage {
             true if self.amount == 0 || maxmemory_bytes == 0 => 0,
@@ -57,6 +58,7 @@ pub struct ScriptsLimit(Option<u64>);
 
 impl ScriptsLimit {
     /// The limit for this `maxmemory`.
+    #[inline]
     pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
         self.0.unwrap_or_else(|| buffer_bytes(maxmemory_bytes))
     }

@@ -315,11 +315,6 @@ impl KeyspaceEvents {
     /// Letters outside `A`.
     const MARKS: [(char, u32); 4] =
         [('K', Self::KEYSPACE), ('E', Self::KEYEVENT), ('m', Self::MISS), ('n', Self::NEW)];
-
-    /// Whether events of this class are published: `K` or `E` must be set too.
-    pub const fn publishes(self, class: u32) -> bool {
-        self.0 & (Self::KEYSPACE | Self::KEYEVENT) != 0 && self.0 & class != 0
-    }
 }
 
 impl Value for KeyspaceEvents {
@@ -396,6 +391,5 @@ mod tests {
             assert_eq!(events.print(&ValueKind::Plain), printed);
         }
         assert!(KeyspaceEvents::default().assign(&ValueKind::Plain, "KQ").is_err());
-        assert!(!KeyspaceEvents(KeyspaceEvents::ALL).publishes(KeyspaceEvents::STRING));
     }
 }

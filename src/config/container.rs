@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use larder_base::os::{OS, OperatingSystem};
 
 /// The name of the machine, which is that of the pod or the id of the container; empty if it is unknown.
-pub static MACHINE_NAME: LazyLock<String> = LazyLock::new(|| OS.machine_name());
+pub(crate) static MACHINE_NAME: LazyLock<String> = LazyLock::new(|| OS.machine_name());
 
 /// Cores available to this process by CPU affinity and cgroup quota; at least 1.
-pub fn cores() -> usize {
+pub(crate) fn cores() -> usize {
     // On Linux the standard library applies the affinity mask and the cgroup quota, rounded down.
     std::thread::available_parallelism().map_or(1, usize::from)
 }

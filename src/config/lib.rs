@@ -15,8 +15,9 @@
 //! - [`error`]: invalid values and settings
 //! - [`store`]: the published snapshot, CONFIG GET and SET
 //! - [`container`]: name, memory limit and cores of this machine or container
+#![warn(unreachable_pub)]
 
-pub mod buffer_limits;
+mod buffer_limits;
 pub mod choices;
 pub mod container;
 pub mod environment;
@@ -24,7 +25,7 @@ pub mod error;
 pub mod file;
 pub mod param;
 pub mod params;
-pub mod persistence;
+mod persistence;
 pub mod redis;
 mod rules;
 pub mod secret;

@@ -79,7 +79,7 @@ pub struct Param {
 
 impl Param {
     /// A row whose type alone limits its values. Immutable and effective unless changed.
-    pub const fn plain(name: &'static str, default: &'static str) -> Self {
+    pub(crate) const fn plain(name: &'static str, default: &'static str) -> Self {
         Self::new(name, ValueKind::Plain, default)
     }
 
@@ -94,7 +94,7 @@ impl Param {
     }
 
     /// A row with a single valid value.
-    pub const fn only(name: &'static str, value: &'static str, why: &'static str) -> Self {
+    pub(crate) const fn only(name: &'static str, value: &'static str, why: &'static str) -> Self {
         Self::new(name, ValueKind::Only { value, why }, value).ineffective()
     }
 
@@ -121,36 +121,36 @@ impl Param {
     }
 
     /// Allows CONFIG SET.
-    pub const fn mutable(mut self) -> Self {
+    pub(crate) const fn mutable(mut self) -> Self {
         self.mutable = true;
         self
     }
 
     /// Marks a parameter that is accepted for compatibility and changes nothing.
-    pub const fn ineffective(mut self) -> Self {
+    pub(crate) const fn ineffective(mut self) -> Self {
         self.effective = false;
         self.unlisted()
     }
 
     /// Marks a parameter that operators need not know of. It still works in all sources.
-    pub const fn unlisted(mut self) -> Self {
+    pub(crate) const fn unlisted(mut self) -> Self {
         self.listed = false;
         self
     }
 
     /// Allows several words after its flag.
-    pub const fn many(mut self) -> Self {
+    pub(crate) const fn many(mut self) -> Self {
         self.many = true;
         self
     }
 
     /// The text between the elements of a list, and between the values of a repeated flag.
-    pub fn separator(&self) -> &'static str {
+    pub(crate) fn separator(&self) -> &'static str {
         if matches!(self.name, "user" | "prefix-rule") { "\n" } else { " " }
     }
 
     /// Whether a repeated flag or line of a `redis.conf` adds to the value, instead of replacing it.
-    pub fn adds_up(&self) -> bool {
+    pub(crate) fn adds_up(&self) -> bool {
         matches!(self.name, "user" | "prefix-rule" | "save" | "cluster-seeds")
     }
 
@@ -161,7 +161,7 @@ impl Param {
     }
 
     /// Adds other names for the same field.
-    pub const fn alias(mut self, aliases: &'static [&'static str]) -> Self {
+    pub(crate) const fn alias(mut self, aliases: &'static [&'static str]) -> Self {
         self.aliases = aliases;
         self
     }
@@ -220,7 +220,7 @@ impl Param {
     }
 
     /// Whether its value is the path of a file.
-    pub fn names_file(&self) -> bool {
+    pub(crate) fn names_file(&self) -> bool {
         self.name.ends_with("file") || self.name == "unixsocket"
     }
 

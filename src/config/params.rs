@@ -481,7 +481,7 @@ impl Config {
 
     /// Applies dependencies between parameters: seeds enable the cluster. A cluster has all databases, because any
     /// node may become the owner of one.
-    pub fn reconcile(&mut self) {
+    pub(crate) fn reconcile(&mut self) {
         if self.is_clustered() {
             self.cluster_enabled = true;
             self.databases = DATABASES_MAX as u64;
@@ -499,6 +499,7 @@ impl Config {
     }
 
     /// The value of `maxmemory-clients` in bytes; 0 for no limit.
+    #[inline]
     pub fn clients_limit_bytes(&self) -> u64 {
         self.maxmemory_clients.bytes(self.maxmemory.bytes())
     }
@@ -509,6 +510,7 @@ impl Config {
     }
 
     /// `lua-memory-limit` in bytes.
+    #[inline]
     pub fn lua_limit_bytes(&self) -> u64 {
         self.lua_memory_limit.bytes(self.maxmemory.bytes())
     }

@@ -134,7 +134,7 @@ impl Config {
     ///
     /// # Errors
     /// A file is unreadable or empty.
-    pub fn read_password_files(&mut self) -> Result<(), SettingError> {
+    pub(crate) fn read_password_files(&mut self) -> Result<(), SettingError> {
         self.requirepass.read(&self.requirepass_file)?;
         self.masterauth.read(&self.masterauth_file)
     }
@@ -143,7 +143,7 @@ impl Config {
     ///
     /// # Errors
     /// A file is unreadable or empty.
-    pub fn read_secret_files(&mut self) -> Result<(), SettingError> {
+    pub(crate) fn read_secret_files(&mut self) -> Result<(), SettingError> {
         self.read_cluster_secret_files()?;
         self.read_password_files()
     }

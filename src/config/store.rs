@@ -181,6 +181,7 @@ impl ConfigStore {
     }
 
     /// Starts at 1 and grows by one with each published change.
+    #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }

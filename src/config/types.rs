@@ -27,7 +27,7 @@ pub trait Value {
 ///
 /// Units are Redis's: b, k (1000), kb (1024), m, mb, g, gb, t, tb. Kubernetes's ki, mi, gi and ti are binary, too.
 /// Returns `None` for other text and on overflow.
-pub fn parse_memory(text: &str) -> Option<u64> {
+pub(crate) fn parse_memory(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let factor: u64 = match unit.to_ascii_lowercase().as_str() {
@@ -46,7 +46,7 @@ pub fn parse_memory(text: &str) -> Option<u64> {
 }
 
 /// The shortest text that [`parse_memory`] reads as `bytes`; binary units only.
-pub fn print_memory(bytes: u64) -> String {
+fn print_memory(bytes: u64) -> String {
     for (unit, shift) in [("tb", 40), ("gb", 30), ("mb", 20), ("kb", 10)] {
         if bytes >= 1 << shift && bytes.trailing_zeros() >= shift {
             return format!("{}{unit}", bytes >> shift);
@@ -275,6 +275,7 @@ impl MemoryLimit {
     }
 
     /// The limit in bytes; 0 for none. A percentage is resolved when it is parsed.
+    #[inline]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }

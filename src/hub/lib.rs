@@ -16,6 +16,7 @@
 //! health           the verdict on this server or its cluster
 //! process          identity of this process
 //! ```
+#![warn(unreachable_pub)]
 
 pub mod cache;
 pub mod clients;

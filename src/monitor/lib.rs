@@ -8,6 +8,7 @@
 //! - `overview`: makes the overview that the page and the command line show
 //! - `exporter`: the metrics for Prometheus; each is one row in `exporter/catalog.rs`
 //! - `readiness`: the answer of `/readyz`
+#![warn(unreachable_pub)]
 
 mod exporter;
 mod http;

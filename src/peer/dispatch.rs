@@ -28,7 +28,7 @@ use larder_hub::cluster::links::Link;
 use larder_raft::ProposeError;
 
 /// Handles the messages of other nodes; see the module.
-pub struct RpcServer {
+pub(crate) struct RpcServer {
     node: Arc<Node>,
     bootstrap_messages: mpsc::Sender<ReceivedBootstrapMessage>,
     pubsub_filter: DedupFilter,
@@ -36,7 +36,7 @@ pub struct RpcServer {
 
 impl RpcServer {
     /// Creates the server of a node. The bootstrap task receives from `bootstrap_messages`.
-    pub fn new(node: Arc<Node>, bootstrap_messages: mpsc::Sender<ReceivedBootstrapMessage>) -> Self {
+    pub(crate) fn new(node: Arc<Node>, bootstrap_messages: mpsc::Sender<ReceivedBootstrapMessage>) -> Self {
         Self { node, bootstrap_messages, pubsub_filter: DedupFilter::default() }
     }
 }

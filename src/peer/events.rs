@@ -30,7 +30,7 @@ const REMINDER_PERIOD_MS: u64 = 60_000;
 const UNKNOWN_KEYS: &str = " with an unknown number of keys";
 
 /// Records the events of each new slot table.
-pub async fn follow_tables(node: Arc<Node>) {
+pub(crate) async fn follow_tables(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut before: Arc<SlotTable> = Arc::default();
     let mut slots = SlotWatch::default();
@@ -182,7 +182,7 @@ impl OwnKeys {
 }
 
 /// Logs when this node first serves, or why it does not. Then records each time without a quorum.
-pub async fn follow_state(node: Arc<Node>) {
+pub(crate) async fn follow_state(node: Arc<Node>) {
     let hub = node.hub();
     let is_serving = |state| matches!(state, NodeState::Serving | NodeState::Draining);
     let mut reminder_at_ms = node.now_ms() + FIRST_REMINDER_MS;

@@ -7,7 +7,7 @@ use larder_base::rng::Rng;
 use larder_cluster::id::NodeId;
 
 /// The last known leader and voters, and the voter that relays requests; see the module.
-pub struct LeaderHint {
+pub(crate) struct LeaderHint {
     own_id: NodeId,
     state: Mutex<HintState>,
 }
@@ -25,7 +25,7 @@ struct HintState {
 
 impl LeaderHint {
     /// Creates an empty hint for the node `own_id`.
-    pub fn new(own_id: NodeId, rng: Rng) -> Self {
+    pub(crate) fn new(own_id: NodeId, rng: Rng) -> Self {
         let state = HintState {
             leader: None,
             voters: Vec::new(),
@@ -38,12 +38,12 @@ impl LeaderHint {
     }
 
     /// The last known leader.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.state.lock().leader
     }
 
     /// Returns the last known leader. Without one, picks a random node of `candidates` and keeps it.
-    pub fn leader_or_any(&self, candidates: impl FnOnce() -> Vec<NodeId>) -> Option<NodeId> {
+    pub(crate) fn leader_or_any(&self, candidates: impl FnOnce() -> Vec<NodeId>) -> Option<NodeId> {
         let mut state = self.state.lock();
         if state.leader.is_none() {
             let mut others = candidates();
@@ -56,24 +56,24 @@ impl LeaderHint {
 
     /// Replaces the leader after `not` refused a request or did not respond. `leader` is the node that it
     /// named.
-    pub fn set_leader(&self, not: NodeId, leader: Option<NodeId>) {
+    pub(crate) fn set_leader(&self, not: NodeId, leader: Option<NodeId>) {
         self.state.lock().leader = leader.filter(|leader| *leader != not && *leader != self.own_id);
     }
 
     /// The last known voters.
-    pub fn voters(&self) -> Vec<NodeId> {
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
         self.state.lock().voters.clone()
     }
 
     /// Sets the voters that the leader has named.
-    pub fn set_voters(&self, voters: Vec<NodeId>) {
+    pub(crate) fn set_voters(&self, voters: Vec<NodeId>) {
         self.state.lock().voters = voters;
     }
 
     /// Returns a node that may relay a request to `leader`: once the last successful relay, and then each
     /// voter in turn. So a single reachable voter is found after one round. Without known voters, `members`
     /// take their place.
-    pub fn next_relay(&self, leader: NodeId, members: impl FnOnce() -> Vec<NodeId>) -> Option<NodeId> {
+    pub(crate) fn next_relay(&self, leader: NodeId, members: impl FnOnce() -> Vec<NodeId>) -> Option<NodeId> {
         let mut state = self.state.lock();
         let mut others = if state.voters.is_empty() { members() } else { state.voters.clone() };
         others.retain(|id| *id != leader && *id != self.own_id);
@@ -86,19 +86,19 @@ impl LeaderHint {
     }
 
     /// Records that `relay` has relayed a request successfully.
-    pub fn set_relay(&self, relay: NodeId) {
+    pub(crate) fn set_relay(&self, relay: NodeId) {
         let mut state = self.state.lock();
         state.relay = Some(relay);
         state.is_relay_used = false;
     }
 
     /// The last node that has relayed a request successfully.
-    pub fn relay(&self) -> Option<NodeId> {
+    pub(crate) fn relay(&self) -> Option<NodeId> {
         self.state.lock().relay
     }
 
     /// Forgets leader, voters and relay: they belong to an earlier generation.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.leader = None;
         state.relay = None;

@@ -30,24 +30,25 @@
 //! - `tick`: the common tick of the periodic tasks
 //! - `dispatch`: handles the requests of other nodes
 //! - `start`: creates a node and starts its tasks
+#![warn(unreachable_pub)]
 
 pub mod control;
-pub mod dispatch;
+mod dispatch;
 mod events;
 pub mod gossip;
-pub mod leader_hint;
-pub mod lease;
+mod leader_hint;
+mod lease;
 mod links;
-pub mod local_member;
+mod local_member;
 pub mod node;
-pub mod pubsub;
-pub mod pubsub_state;
+mod pubsub;
+mod pubsub_state;
 pub mod replication;
-pub mod reports;
+mod reports;
 pub mod rpc;
 pub mod slots;
 pub mod start;
-pub mod table_client;
+mod table_client;
 mod task_yield;
 pub mod tick;
 pub mod transport;

@@ -57,17 +57,17 @@ impl LocalMember {
     }
 
     /// The advertised address for other nodes.
-    pub fn peer_address(&self) -> SocketAddr {
+    pub(crate) fn peer_address(&self) -> SocketAddr {
         self.properties.read().peer_address
     }
 
     /// Length of this node's leases.
-    pub fn lease_ns(&self) -> u64 {
+    pub(crate) fn lease_ns(&self) -> u64 {
         self.properties.read().lease_ns()
     }
 
     /// Sets the state with which the node registers if the slot table does not list it.
-    pub fn set_state(&self, state: MembershipState) {
+    pub(crate) fn set_state(&self, state: MembershipState) {
         self.properties.write().state = state;
     }
 
@@ -77,12 +77,12 @@ impl LocalMember {
     }
 
     /// Whether the node has stepped aside for its broken links. It registers a weight of 0 then.
-    pub fn is_aside(&self) -> bool {
+    pub(crate) fn is_aside(&self) -> bool {
         self.is_aside.load(Ordering::Relaxed)
     }
 
     /// Steps aside, or returns.
-    pub fn set_aside(&self, is_aside: bool) {
+    pub(crate) fn set_aside(&self, is_aside: bool) {
         self.is_aside.store(is_aside, Ordering::Relaxed);
         self.request_registration();
     }
@@ -104,27 +104,27 @@ impl LocalMember {
     }
 
     /// Sets the reason that the node does not serve.
-    pub fn set_status_reason(&self, reason: String) {
+    pub(crate) fn set_status_reason(&self, reason: String) {
         *self.status_reason.lock() = reason;
     }
 
     /// Asks for a registration of the current properties.
-    pub fn request_registration(&self) {
+    pub(crate) fn request_registration(&self) {
         self.registration_requested.notify_one();
     }
 
     /// Waits for a call of [`Self::request_registration`].
-    pub async fn registration_requested(&self) {
+    pub(crate) async fn registration_requested(&self) {
         self.registration_requested.notified().await;
     }
 
     /// Whether this process may register in the place of another one of its node.
-    pub fn may_replace(&self, member: &Member) -> bool {
+    pub(crate) fn may_replace(&self, member: &Member) -> bool {
         *self.replaceable.lock() == Some(member.joined_at)
     }
 
     /// Records that an earlier process of this node serves no more.
-    pub fn allow_replacement(&self, member: &Member) {
+    pub(crate) fn allow_replacement(&self, member: &Member) {
         *self.replaceable.lock() = Some(member.joined_at);
         self.request_registration();
     }
@@ -135,7 +135,7 @@ impl LocalMember {
     }
 
     /// Sets whether the node has left or stopped.
-    pub fn set_left(&self, has_left: bool) {
+    pub(crate) fn set_left(&self, has_left: bool) {
         self.has_left.store(has_left, Ordering::Release);
     }
 
@@ -145,7 +145,7 @@ impl LocalMember {
     }
 
     /// Marks the departure as complete.
-    pub fn set_departed(&self) {
+    pub(crate) fn set_departed(&self) {
         self.departed.send_replace(true);
     }
 

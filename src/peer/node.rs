@@ -96,14 +96,14 @@ impl Node {
     }
 
     /// Records the report of a process that saves or loads its snapshot, if the slot table lists it.
-    pub fn note_progress(&self, process: NodeProcess, progress: SnapshotProgress) {
+    pub(crate) fn note_progress(&self, process: NodeProcess, progress: SnapshotProgress) {
         if self.ownership.table().member(process.id).map(Member::process) == Some(process) {
             self.progress.lock().insert(process, progress);
         }
     }
 
     /// The latest reports of [progress](Self::note_progress) since the last call.
-    pub fn take_progress(&self) -> BTreeMap<NodeProcess, SnapshotProgress> {
+    pub(crate) fn take_progress(&self) -> BTreeMap<NodeProcess, SnapshotProgress> {
         std::mem::take(&mut *self.progress.lock())
     }
 
@@ -163,7 +163,7 @@ impl Node {
     }
 
     /// Leases for members, while this node leads.
-    pub fn lease_grantor(&self) -> &Arc<LeaseGrantor> {
+    pub(crate) fn lease_grantor(&self) -> &Arc<LeaseGrantor> {
         &self.lease_grantor
     }
 
@@ -188,7 +188,7 @@ impl Node {
     }
 
     /// This process as a present member of the current slot table.
-    pub fn listed(&self) -> Option<Member> {
+    pub(crate) fn listed(&self) -> Option<Member> {
         self.ownership.table().current_member(self.id(), self.incarnation()).cloned()
     }
 
@@ -210,7 +210,7 @@ impl Node {
     }
 
     /// Changes the advertised address of this node.
-    pub fn change_address(&self, ip: IpAddr) {
+    pub(crate) fn change_address(&self, ip: IpAddr) {
         let address = self.local.set_ip(ip);
         self.identity.send_modify(|identity| identity.peer_addr = address);
         self.gossip.update_metadata(|metadata| metadata.client_ip = Some(ip));
@@ -220,7 +220,7 @@ impl Node {
 
     /// Grants or refuses a lease. Returns the payload of the response as well. A leader that knows a later
     /// generation than the requester, or the reverse, grants nothing.
-    pub async fn handle_lease_request(
+    pub(crate) async fn handle_lease_request(
         &self,
         request: LeaseRequest,
         payload: &[u8],

@@ -31,7 +31,7 @@ use larder_hub::pubsub::forward::{Batch, ForwardCounts, Scope};
 
 /// Forwards the messages that clients of this node publish. `shared` tells the status how much waits in the
 /// queues.
-pub async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
+pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
     let mut queues: BTreeMap<NodeId, PeerQueue> = BTreeMap::new();
     let mut tables = node.ownership().subscribe();
     let mut number = 0;
@@ -146,7 +146,7 @@ async fn deliver(hub: Arc<Hub>, rpc: Arc<RpcClient>, to: NodeId, mut batches: mp
 }
 
 /// Delivers batch `number` of another node to this node's subscribers, unless `filter` refuses it.
-pub fn receive(
+pub(crate) fn receive(
     hub: &Hub,
     filter: &DedupFilter,
     from: &PeerHello,

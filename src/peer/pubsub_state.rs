@@ -14,33 +14,33 @@ use larder_cluster::slot_table::SlotTable;
 
 /// Free bytes in the queue to each member.
 #[derive(Debug, Default)]
-pub struct PeerQueues {
+pub(crate) struct PeerQueues {
     byte_budgets: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
 }
 
 impl PeerQueues {
     /// Bytes in the queue to a member that its connection has not taken yet.
-    pub fn queued_bytes(&self, to: NodeId) -> u64 {
+    pub(crate) fn queued_bytes(&self, to: NodeId) -> u64 {
         let budgets = self.byte_budgets.lock();
         budgets.get(&to).map_or(0, |budget| (PUBSUB_PEER_QUEUE_BYTES - budget.available_permits()) as u64)
     }
 
     /// Sets the members with a queue, and the free bytes in each.
-    pub fn set_budgets(&self, budgets: BTreeMap<NodeId, Arc<Semaphore>>) {
+    pub(crate) fn set_budgets(&self, budgets: BTreeMap<NodeId, Arc<Semaphore>>) {
         *self.byte_budgets.lock() = budgets;
     }
 }
 
 /// Filter for batches of published messages: incarnation and number of the last accepted batch of each node.
 #[derive(Debug, Default)]
-pub struct DedupFilter {
+pub(crate) struct DedupFilter {
     last_accepted: Mutex<HashMap<NodeId, (u64, u64)>>,
 }
 
 impl DedupFilter {
     /// Whether batch `number` must be delivered: its sender is a member, and no later batch was accepted.
     /// Accepting a batch rules out all earlier ones.
-    pub fn accept(&self, table: &SlotTable, from: &PeerHello, number: u64) -> bool {
+    pub(crate) fn accept(&self, table: &SlotTable, from: &PeerHello, number: u64) -> bool {
         let is_member = from.cluster == table.cluster
             && from.cluster.is_bootstrapped()
             && table.current_member(from.node_id, from.incarnation).is_some();

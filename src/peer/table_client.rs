@@ -53,12 +53,12 @@ pub struct TableClient {
 
 impl TableClient {
     /// The hint that finds the leader.
-    pub fn leader_hint(&self) -> &LeaderHint {
+    pub(crate) fn leader_hint(&self) -> &LeaderHint {
         &self.leader_hint
     }
 
     /// Returns the leader that Raft knows, or else the hint, or else any node that may know more.
-    pub fn probable_leader(&self) -> Option<NodeId> {
+    pub(crate) fn probable_leader(&self) -> Option<NodeId> {
         let leader = self.consensus.status().borrow().leader;
         leader.or_else(|| {
             self.leader_hint.leader_or_any(|| {
@@ -70,7 +70,7 @@ impl TableClient {
     }
 
     /// Returns a node that may relay a request to `leader`.
-    pub fn next_relay(&self, leader: NodeId) -> Option<NodeId> {
+    pub(crate) fn next_relay(&self, leader: NodeId) -> Option<NodeId> {
         self.leader_hint.next_relay(leader, || self.member_ids())
     }
 
@@ -128,7 +128,7 @@ impl TableClient {
 
     /// Waits until this node has a table of `version` or later. Stops waiting soon, as the table may never
     /// arrive.
-    pub async fn wait_for_version(&self, version: u64) {
+    pub(crate) async fn wait_for_version(&self, version: u64) {
         let mut tables = self.ownership.subscribe();
         let wait = tables.wait_for(|table| table.version >= version);
         if timeout(Duration::from_millis(ARRIVAL_MS), wait).await.is_err() {
@@ -138,7 +138,7 @@ impl TableClient {
 
     /// Sends this node's table to the present members, and waits until each has it or has failed to respond. Those get
     /// it with their next lease.
-    pub async fn share(&self) {
+    pub(crate) async fn share(&self) {
         let table = self.ownership.table();
         let encoded: Arc<[u8]> = abridged::encode(&table, Some(table.full_version())).into();
         let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
@@ -160,7 +160,7 @@ impl TableClient {
     }
 
     /// Asks the probable leader for a newer table.
-    pub async fn refresh(&self) {
+    pub(crate) async fn refresh(&self) {
         if let Some(leader) = self.remote_leader() {
             self.fetch(leader, self.ownership.table().full_version()).await;
         }
@@ -168,7 +168,7 @@ impl TableClient {
     }
 
     /// Asks a node for a table later than `version`, and installs it.
-    pub async fn fetch(&self, from: NodeId, version: TableVersion) {
+    pub(crate) async fn fetch(&self, from: NodeId, version: TableVersion) {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         match self.rpc.call(from, &RpcRequest::FetchTable { newer_than: version }, ABRIDGED, timeout).await {
             Ok(reply) if reply.response == RpcResponse::Table => {

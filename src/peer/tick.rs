@@ -12,7 +12,7 @@ use tokio::time::{Sleep, sleep, timeout_at};
 use larder_base::clock::system_boot_ns;
 
 /// Time between two ticks, and so the period of the most frequent tasks.
-pub const TICK_MS: u64 = 128;
+pub(crate) const TICK_MS: u64 = 128;
 const TICK_NS: u64 = TICK_MS * 1_000_000;
 /// tokio rounds a deadline up to a millisecond. A tick is this much early, so that it does not end in the next one.
 const LEAD_NS: u64 = 900_000;
@@ -28,12 +28,12 @@ pub fn start() {
 }
 
 /// Waits until the last tick within `period_ms`, or for that time if it is shorter than a tick.
-pub fn within_ms(period_ms: u64) -> Sleep {
+pub(crate) fn within_ms(period_ms: u64) -> Sleep {
     sleep(time_within_ms(period_ms))
 }
 
 /// The time for which [`within_ms`] would wait.
-pub fn time_within_ms(period_ms: u64) -> Duration {
+pub(crate) fn time_within_ms(period_ms: u64) -> Duration {
     let period_ns = period_ms * 1_000_000;
     let early_ns = match ORIGIN_NS.get() {
         Some(origin_ns) if period_ns >= TICK_NS => (system_boot_ns() + period_ns - origin_ns) % TICK_NS,
@@ -43,7 +43,7 @@ pub fn time_within_ms(period_ms: u64) -> Duration {
 }
 
 /// Waits until the tick that is nearest to the end of `period_ms`, or for that time if it is shorter than a tick.
-pub fn about_ms(period_ms: u64) -> Sleep {
+pub(crate) fn about_ms(period_ms: u64) -> Sleep {
     let has_tick = ORIGIN_NS.get().is_some() && period_ms >= TICK_MS;
     within_ms(if has_tick { period_ms + TICK_MS / 2 } else { period_ms })
 }

@@ -22,7 +22,7 @@ const PAUSE_MS: u64 = 1;
 const FAILURE_PAUSE_MS: u64 = 50;
 
 /// Passes the questions of the workers on to the members, as long as the node runs.
-pub async fn ask_when_wanted(node: Arc<Node>) {
+pub(crate) async fn ask_when_wanted(node: Arc<Node>) {
     let witnesses = &node.hub().cluster.witnesses;
     let mut last_asked: BTreeMap<NodeId, u64> = BTreeMap::new();
     let mut busy = BTreeSet::new();
@@ -70,7 +70,7 @@ async fn fetch(node: &Node, id: NodeId) -> Option<Statement> {
 }
 
 /// Answers [`RpcRequest::GetVoters`].
-pub fn answer(node: &Node) -> (RpcResponse, Vec<u8>) {
+pub(crate) fn answer(node: &Node) -> (RpcResponse, Vec<u8>) {
     let voters = node.consensus().status().borrow().voters.clone();
     (RpcResponse::Voters(voters), message::encode(&own_statement(node), &[]))
 }

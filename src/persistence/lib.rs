@@ -15,10 +15,11 @@
 //!
 //! save     walks the keys into an RDB file or stream, at a bounded rate
 //! ```
+#![warn(unreachable_pub)]
 
 pub mod file;
 pub mod jobs;
-pub mod load;
+mod load;
 pub mod redis;
 pub mod restart;
 pub mod save;

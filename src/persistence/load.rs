@@ -40,7 +40,7 @@ const LOG_MS: u64 = 5_000;
 
 /// The result of a load. `hub.persistence` has the numbers.
 #[derive(Debug, Default)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     /// The state of the cluster node that wrote the file at its shutdown.
     pub node: Option<SavedNode>,
     pub skipped: SkippedKeys,
@@ -99,7 +99,7 @@ struct LoadOrder {
 
 /// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have written. A cluster node loads only a file that a
 /// node wrote at its shutdown.
-pub fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
+pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     let config = hub.config.load();
     let item_max_bytes = match hub.keyspace.limit_bytes() as usize {
         0 => usize::MAX,
@@ -141,7 +141,7 @@ pub fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
 }
 
 /// The state of the cluster node that wrote a file at its shutdown. It reads only the first section.
-pub fn saved_node(hub: &Hub, file: &File, bytes: u64) -> Option<SavedNode> {
+pub(crate) fn saved_node(hub: &Hub, file: &File, bytes: u64) -> Option<SavedNode> {
     let Parts::Own(mut sections) = open(file, bytes, ITEM_MAX_BYTES_MIN).ok()? else { return None };
     let (_, batch) = sections.next_section().ok()??.verify()?;
     batch.items().find_map(|item| match item {

@@ -20,7 +20,7 @@ use larder_store::capture::records::RecordBuffer;
 use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 
 /// The auxiliary field with the state of a cluster node that has shut down.
-pub const NODE_FIELD: &str = "larder-node";
+pub(crate) const NODE_FIELD: &str = "larder-node";
 /// The auxiliary field at the end of a file with its slots, as in `0-99 200-299`.
 pub const SLOTS_FIELD: &str = "larder-slots";
 /// Pause while a script has reserved a shard, or another snapshot runs.
@@ -41,7 +41,7 @@ pub struct SaveOptions<'a> {
 
 /// The result of a snapshot.
 #[derive(Clone, Debug)]
-pub struct Saved {
+pub(crate) struct Saved {
     pub keys: u64,
     pub bytes: u64,
     pub slots: SlotSet,
@@ -51,7 +51,7 @@ pub struct Saved {
 ///
 /// # Errors
 /// As for [`write_snapshot_as`].
-pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> io::Result<Saved> {
+pub(crate) fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> io::Result<Saved> {
     let version = hub.persistence.lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms());
     write_snapshot_as(hub, sink, version, options)
 }
@@ -60,7 +60,7 @@ pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> 
 ///
 /// # Errors
 /// Those of the sink and of `progress`. The kind is [`io::ErrorKind::Interrupted`] if another attempt may succeed.
-pub fn write_snapshot_as(
+pub(crate) fn write_snapshot_as(
     hub: &Hub,
     sink: impl Write,
     rdb_version: RdbVersion,

@@ -107,7 +107,11 @@ impl Program {
     ///
     /// # Errors
     /// The reason why the server goes on as it is.
-    pub fn plan_upgrade(&self, hub: &Hub, request: UpgradeRequest) -> anyhow::Result<(Ending, String)> {
+    pub(crate) fn plan_upgrade(
+        &self,
+        hub: &Hub,
+        request: UpgradeRequest,
+    ) -> anyhow::Result<(Ending, String)> {
         OS.running_program()?;
         if hub.persistence.has(Restriction::Loading) || hub.shutdown_signal.requested().is_some() {
             bail!("the server is loading or shutting down");
@@ -180,7 +184,7 @@ impl Program {
 
     /// Replaces this process by the installed program, or else by the running one. Returns only if both fail.
     /// `on_failure` runs between the two attempts. The new program reports `loss`, unless that is empty.
-    pub fn replace_this_process(
+    pub(crate) fn replace_this_process(
         &self,
         hub: &Hub,
         snapshot: Option<File>,
@@ -313,7 +317,7 @@ pub fn inherit() -> anyhow::Result<Inherited> {
 }
 
 /// Writes a snapshot to a file without a name, in memory.
-pub fn save_in_memory(hub: &Hub, options: SaveOptions<'_>) -> io::Result<File> {
+pub(crate) fn save_in_memory(hub: &Hub, options: SaveOptions<'_>) -> io::Result<File> {
     let file = OS.memory_file("larder-snapshot")?;
     let saved = write_snapshot(hub, &file, options)?;
     info!("passing {} ({}) on to the new program", counted(saved.keys, "key"), human_memory(saved.bytes));

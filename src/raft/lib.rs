@@ -13,6 +13,7 @@
 //! - A leader confirms its leadership with a quorum after each request ([`Consensus::confirm`]), never by a
 //!   clock.
 //! - Messages of one generation never reach the log of another (see [`Consensus::recover`]).
+#![warn(unreachable_pub)]
 
 mod error;
 mod handler;
@@ -66,7 +67,7 @@ pub struct Timing {
 
 impl Timing {
     /// Shortest node timeout with which elections work.
-    pub const MIN_MS: u64 = 100;
+    const MIN_MS: u64 = 100;
 
     fn node_timeout(self) -> Duration {
         Duration::from_millis(self.node_timeout_ms.max(Self::MIN_MS))

@@ -32,7 +32,7 @@ use crate::state_machine::RaftSnapshot;
 pub type TransportFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>>;
 
 /// Any reason that a Raft message got no response.
-pub type TransportError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type TransportError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Carries Raft messages to other nodes.
 pub trait RaftTransport: Send + Sync + 'static {
@@ -74,7 +74,7 @@ pub enum RaftReply {
 
 impl RaftRequest {
     /// Whether only a leader sends this request.
-    pub fn is_from_leader(&self) -> bool {
+    pub(crate) fn is_from_leader(&self) -> bool {
         matches!(self, Self::Append(_) | Self::Snapshot { .. })
     }
 

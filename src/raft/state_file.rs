@@ -109,17 +109,17 @@ pub struct StoredState {
 
 impl StoredState {
     /// Index of the first entry in `log`.
-    pub fn first_index(&self) -> u64 {
+    pub(crate) fn first_index(&self) -> u64 {
         self.purged.as_ref().map_or(0, |purged| purged.index.saturating_add(1))
     }
 
     /// Id of the last entry, in `log` or before it.
-    pub fn last_log_id(&self) -> Option<LogId> {
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.log.last().map(|entry| entry.log_id).or(self.purged)
     }
 
     /// Makes this node the only voter, with `table` committed.
-    pub fn become_only_voter(&mut self, table: SlotTable) {
+    pub(crate) fn become_only_voter(&mut self, table: SlotTable) {
         let vote = Vote::new(1, self.node);
         let last = LogId::new(vote.leader_id, 0);
         let alone = openraft::Membership::new_with_defaults(vec![BTreeSet::from([self.node])], []);
@@ -248,7 +248,10 @@ impl StateFile {
     /// # Errors
     /// Another process holds the lock, the directory cannot be used, or the file is invalid. The text names
     /// the path.
-    pub fn open(dir: &Path, known: FormatLevels) -> Result<(Self, Option<StoredState>), StateFileError> {
+    pub(crate) fn open(
+        dir: &Path,
+        known: FormatLevels,
+    ) -> Result<(Self, Option<StoredState>), StateFileError> {
         let failed = |error: io::Error| StateFileError::Directory(dir.to_owned(), error);
         if !dir.is_dir() {
             file::create_directory(dir).map_err(failed)?;
@@ -281,7 +284,7 @@ impl StateFile {
     ///
     /// # Errors
     /// The text names the path. The old file is still in place, unless only the last step failed.
-    pub fn write(&self, bytes: &[u8]) -> Result<(), StateFileError> {
+    pub(crate) fn write(&self, bytes: &[u8]) -> Result<(), StateFileError> {
         let write = || -> io::Result<()> {
             let mut file = file::create(&self.new_path)?;
             file.write_all(bytes)?;

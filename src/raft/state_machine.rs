@@ -23,7 +23,7 @@ use crate::state_file::StoredSnapshot;
 pub(super) type RaftSnapshot = alias::SnapshotOf<TypeConfig, Box<SlotTable>>;
 
 /// The slot table and the last log entry applied to it.
-pub struct TableStateMachine {
+pub(crate) struct TableStateMachine {
     storage: RaftStorage,
     generation: Generation,
     table: Arc<SlotTable>,

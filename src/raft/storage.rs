@@ -214,7 +214,7 @@ impl RaftStorage {
 
 /// The log of one generation.
 #[derive(Clone)]
-pub struct RaftLog {
+pub(crate) struct RaftLog {
     storage: RaftStorage,
     generation: Generation,
 }
@@ -345,7 +345,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 }
 
 /// Stores the applied table as a snapshot, so that older log entries can be dropped.
-pub struct TableSnapshotBuilder {
+pub(crate) struct TableSnapshotBuilder {
     pub(super) storage: RaftStorage,
     pub(super) generation: Generation,
     pub(super) snapshot: StoredSnapshot,

@@ -15,6 +15,7 @@
 //! function_dump  payload of FUNCTION DUMP and FUNCTION RESTORE
 //! expansion      the decompressed size of these payloads
 //! ```
+#![warn(unreachable_pub)]
 
 pub mod expansion;
 pub mod function_dump;

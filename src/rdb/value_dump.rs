@@ -65,7 +65,7 @@ pub fn append_footer(payload: &mut Vec<u8>, version: u16) {
 ///
 /// # Errors
 /// [`InvalidDump::Footer`] if the payload is too short, the version unsupported or the checksum wrong.
-pub fn verify_footer(payload: &[u8]) -> Result<&[u8], InvalidDump> {
+pub(crate) fn verify_footer(payload: &[u8]) -> Result<&[u8], InvalidDump> {
     let body = payload.len().checked_sub(FOOTER_BYTES).ok_or(InvalidDump::Footer)?;
     let (summed, sum) = payload.split_at(payload.len() - CHECKSUM_BYTES);
     let version = u16::from_le_bytes([summed[body], summed[body + 1]]);

@@ -9,6 +9,7 @@
 //! shape          declared reply shapes
 //! reply_framing  finds the end and the elements of a reply without decoding it
 //! ```
+#![warn(unreachable_pub)]
 
 pub mod ahead;
 pub mod args;

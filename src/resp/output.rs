@@ -78,12 +78,12 @@ impl Output {
     }
 
     /// The buffer of copied bytes. Callers may only append.
-    pub fn tail(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.copied
     }
 
     /// Notes that an error line begins `offset` bytes after the present end. The caller copies it next.
-    pub fn note_error(&mut self, offset: usize) {
+    pub(crate) fn note_error(&mut self, offset: usize) {
         self.errors.push(self.mark().copied + offset as u64);
     }
 
@@ -136,6 +136,7 @@ impl Output {
     }
 
     /// Number of bytes written since `mark`.
+    #[inline]
     pub fn bytes_since(&self, mark: OutputMark) -> usize {
         let (copied_at, shared) = self.position(mark);
         let linked = self.shared.range(shared..);
@@ -155,7 +156,8 @@ impl Output {
     }
 
     /// Memory in use: the capacity for copied bytes, and the shared values.
-    pub fn allocated_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.copied.capacity() + self.shared_pending
     }
 
@@ -331,7 +333,7 @@ impl Output {
 
     /// Inserts `header` at `mark`. Moves the bytes behind it if they are few, otherwise inserts the header as a
     /// shared segment.
-    pub fn insert_header(&mut self, mark: OutputMark, header: &[u8]) {
+    pub(crate) fn insert_header(&mut self, mark: OutputMark, header: &[u8]) {
         let (copied_at, shared) = self.position(mark);
         if self.copied.len() - copied_at > limits::REPLY_MOVE_MAX_BYTES {
             let bytes = Bytes::copy_from_slice(header);

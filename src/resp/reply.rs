@@ -82,6 +82,7 @@ impl Reply {
     }
 
     /// Removes the output since `mark` if it exceeds the limit. The output is truncated then.
+    #[inline]
     pub fn enforce_limit(&mut self, mark: OutputMark) {
         if self.exceeds_limit() {
             self.truncate_to(mark);
@@ -91,6 +92,7 @@ impl Reply {
 
     /// Removes the output since `mark` if it is truncated, and returns whether it was. The output before `mark` must be
     /// complete.
+    #[inline]
     pub fn undo_truncation(&mut self, mark: OutputMark) -> bool {
         let was_truncated = std::mem::take(&mut self.out.is_truncated);
         if was_truncated {
@@ -159,8 +161,15 @@ impl Reply {
     #[inline(always)]
     pub fn bulk_inline(&mut self, bytes: &[u8]) {
         if bytes.len() <= SHORT_MAX {
-            return self.short_bulk(bytes);
+            self.short_bulk(bytes);
+        } else {
+            self.long_bulk(bytes);
         }
+    }
+
+    /// Inside a handler, the compiler would take these three copies for rare, and make a call for each.
+    #[inline(never)]
+    fn long_bulk(&mut self, bytes: &[u8]) {
         if !self.out.make_room(HEADER_MAX + bytes.len() + 2) {
             return;
         }
@@ -396,11 +405,13 @@ impl Reply {
     }
 
     /// See [`Output::append`].
+    #[inline]
     pub fn append(&mut self, other: Self) {
         self.out.append(other.out);
     }
 
     /// See [`Output::bytes_since`].
+    #[inline]
     pub fn bytes_since(&self, mark: OutputMark) -> usize {
         self.out.bytes_since(mark)
     }
@@ -423,7 +434,8 @@ impl Reply {
     }
 
     /// See [`Output::allocated_bytes`].
-    pub fn allocated_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.out.allocated_bytes()
     }
 
@@ -439,6 +451,7 @@ impl Reply {
     }
 
     /// See [`Output::slices_within`].
+    #[inline]
     pub fn slices_within<'a>(&'a self, max_bytes: usize, slices: &mut [IoSlice<'a>]) -> usize {
         self.out.slices_within(max_bytes, slices)
     }
@@ -447,11 +460,13 @@ impl Reply {
     ///
     /// # Panics
     /// If fewer bytes are pending.
+    #[inline]
     pub fn advance(&mut self, sent: usize) {
         self.out.advance(sent);
     }
 
     /// See [`Output::take_into`].
+    #[inline]
     pub fn take_into(&mut self, into: &mut Vec<u8>) {
         self.out.take_into(into);
     }

@@ -141,7 +141,7 @@ pub fn is_nesting_within(reply: &[u8], levels_max: usize) -> bool {
 
 /// Reports the position of each error in a complete reply, at any level.
 #[inline]
-pub fn find_errors(reply: &[u8], found: impl FnMut(usize)) {
+pub(crate) fn find_errors(reply: &[u8], found: impl FnMut(usize)) {
     if matches!(reply.first(), Some(b'-' | b'*' | b'~' | b'%')) {
         scan_for_errors(reply, found);
     }

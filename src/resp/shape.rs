@@ -6,7 +6,7 @@
 
 use crate::reply::Proto;
 use crate::reply_framing::split_elements;
-use larder_base::{long_double, num};
+use larder_base::num::{self, long_double};
 
 /// The shape of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

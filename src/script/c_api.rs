@@ -20,14 +20,14 @@ const ARGUMENTS_MAX: c_int = 8000;
 /// Most arguments that are not listed. They leave ample references to the engine.
 const UNLISTED_MAX: c_int = 7000;
 /// The error for more arguments, or for more values than mlua can refer to.
-pub const TOO_MANY_VALUES: &CStr = c"too many arguments or results: pass up to 7950 at a time";
+pub(crate) const TOO_MANY_VALUES: &CStr = c"too many arguments or results: pass up to 7950 at a time";
 
 /// Its address marks listed arguments. Scripts cannot forge it: their only light userdata is a null pointer.
 static LIST_MARK: u8 = 0;
 
 /// The treatment of a call with more arguments than mlua can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExcessArguments {
+pub(crate) enum ExcessArguments {
     /// The call fails.
     Refuse,
     /// The callback gets all arguments in a table; see [`listed_arguments`].
@@ -38,7 +38,7 @@ pub enum ExcessArguments {
 ///
 /// # Errors
 /// Out of memory.
-pub fn set_hook(lua: &Lua) -> Result<(), Error> {
+pub(crate) fn set_hook(lua: &Lua) -> Result<(), Error> {
     // SAFETY: the closure gets a valid state, and leaves its stack alone.
     unsafe { lua.exec_raw((), |state| set_stride(state, pace::STRIDE_MAX)) }
 }
@@ -75,7 +75,7 @@ unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, _: *mut ffi::lua_De
 ///
 /// # Errors
 /// Out of memory, or the callback is not a C function with one upvalue.
-pub fn guard(lua: &Lua, callback: &Function, excess: ExcessArguments) -> Result<Function, Error> {
+pub(crate) fn guard(lua: &Lua, callback: &Function, excess: ExcessArguments) -> Result<Function, Error> {
     // SAFETY: the closure runs in a protected call, with the two arguments at 1 and 2 and free places above them.
     unsafe {
         lua.exec_raw((callback, excess == ExcessArguments::List), |state| {
@@ -116,7 +116,7 @@ fn list_mark() -> *mut c_void {
 }
 
 /// The table of a call's arguments and their number, if the guard has [listed](ExcessArguments::List) them.
-pub fn listed_arguments(values: &MultiValue) -> Option<(&Table, i64)> {
+pub(crate) fn listed_arguments(values: &MultiValue) -> Option<(&Table, i64)> {
     match (values.front()?, values.get(1)?, values.get(2)?) {
         (Value::Table(list), Value::Integer(count), Value::LightUserData(mark)) if mark.0 == list_mark() => {
             Some((list, *count))

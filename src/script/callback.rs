@@ -33,7 +33,7 @@ pub struct Collector {
 ///
 /// # Errors
 /// Out of memory.
-pub fn create<A: FromLuaMulti, R: IntoLuaMulti>(
+pub(crate) fn create<A: FromLuaMulti, R: IntoLuaMulti>(
     lua: &Lua,
     body: impl Fn(&Lua, A) -> Result<R, Error> + 'static,
 ) -> Result<Function, Error> {
@@ -45,7 +45,7 @@ pub fn create<A: FromLuaMulti, R: IntoLuaMulti>(
 ///
 /// # Errors
 /// Out of memory.
-pub fn create_for_command<R: IntoLuaMulti>(
+pub(crate) fn create_for_command<R: IntoLuaMulti>(
     lua: &Lua,
     body: impl Fn(&Lua, MultiValue) -> Result<R, Error> + 'static,
 ) -> Result<Function, Error> {
@@ -94,7 +94,7 @@ impl Collector {
     }
 
     /// Counts bytes that only a collection frees, and that Lua does not know.
-    pub fn add_overlooked(&self, bytes: usize) {
+    pub(crate) fn add_overlooked(&self, bytes: usize) {
         self.overlooked_bytes.set(self.overlooked_bytes.get().saturating_add(bytes));
     }
 

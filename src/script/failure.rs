@@ -8,7 +8,7 @@ use mlua::{Error, Lua};
 /// An error raised by a function that this server provides to scripts. Scripts that catch it see the string
 /// or table that Redis would raise.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RaisedError {
+pub(crate) enum RaisedError {
     /// Caught as a string.
     Text(Vec<u8>),
     /// Caught as a table whose field `err` holds the line of an error reply.
@@ -43,27 +43,27 @@ impl From<RaisedError> for Error {
 
 impl RaisedError {
     /// An error table with the code `ERR`, as the functions of `redis` raise it.
-    pub fn err(text: &str) -> Error {
+    pub(crate) fn err(text: &str) -> Error {
         Self::Reply { line: format!("ERR {text}").into_bytes(), from_command: false }.into()
     }
 
     /// A string that starts with the caller's position, as Lua's own libraries raise it.
-    pub fn at_caller(lua: &Lua, text: &str) -> Error {
+    pub(crate) fn at_caller(lua: &Lua, text: &str) -> Error {
         Self::Text(format!("{}{text}", caller(lua)).into_bytes()).into()
     }
 
     /// A string without a position.
-    pub fn text(text: impl Into<Vec<u8>>) -> Error {
+    pub(crate) fn text(text: impl Into<Vec<u8>>) -> Error {
         Self::Text(text.into()).into()
     }
 
     /// `bad argument #<position> to '<function>' (<why>)`.
-    pub fn bad_argument(lua: &Lua, position: usize, function: &str, why: &str) -> Error {
+    pub(crate) fn bad_argument(lua: &Lua, position: usize, function: &str, why: &str) -> Error {
         Self::at_caller(lua, &format!("bad argument #{position} to '{function}' ({why})"))
     }
 
     /// The raised error inside the interpreter's wrappers, if there is one.
-    pub fn find(mut error: &Error) -> Option<&Self> {
+    pub(crate) fn find(mut error: &Error) -> Option<&Self> {
         loop {
             match error {
                 Error::CallbackError { cause, .. } => error = cause,
@@ -92,7 +92,7 @@ fn caller(lua: &Lua) -> String {
 }
 
 /// Chunk name of the sandbox's own Lua code.
-pub const SANDBOX_SOURCE: &str = "=sandbox";
+pub(crate) const SANDBOX_SOURCE: &str = "=sandbox";
 /// Lua's name for the source of a caller that a tail call has removed from the stack.
 const REMOVED_SOURCE: &str = "=(tail call)";
 
@@ -101,7 +101,7 @@ const LEVELS_MAX: usize = 64;
 
 /// Source and line of the script's own code that is running, for the suffix `script: <name>, on
 /// <source>:<line>.`.
-pub fn script_position(lua: &Lua) -> Option<(String, usize)> {
+pub(crate) fn script_position(lua: &Lua) -> Option<(String, usize)> {
     (1..LEVELS_MAX).find_map(|level| {
         lua.inspect_stack(level, |debug| {
             let line = debug.current_line().filter(|line| *line > 0)?;
@@ -126,7 +126,7 @@ pub struct CaughtError {
 impl CaughtError {
     /// Adds the position to the error. `name` is the script's SHA1 or the function's name; without one the
     /// position is left out.
-    pub fn into_failure(self, name: &str) -> Failure {
+    pub(crate) fn into_failure(self, name: &str) -> Failure {
         let mut line = self.line;
         if let Some((source, at)) = self.position.filter(|_| !name.is_empty()) {
             line.extend_from_slice(format!(" script: {name}, on {source}:{at}.").as_bytes());
@@ -139,12 +139,12 @@ impl CaughtError {
 const OUT_OF_MEMORY: &[u8] = b"not enough memory";
 
 /// The error of an allocation beyond the memory limit.
-pub fn out_of_memory() -> Error {
+pub(crate) fn out_of_memory() -> Error {
     Error::MemoryError(String::from_utf8_lossy(OUT_OF_MEMORY).into_owned())
 }
 
 /// The bytes that the texts of an error take on the Rust heap.
-pub fn size_of_error(error: &Error) -> usize {
+pub(crate) fn size_of_error(error: &Error) -> usize {
     match error {
         Error::CallbackError { traceback, cause } => traceback.len() + size_of_error(cause),
         Error::RuntimeError(text) => text.len(),
@@ -174,7 +174,7 @@ impl Failure {
     }
 
     /// Adds what to do about a lack of memory to the error.
-    pub fn explain_memory(&mut self) {
+    pub(crate) fn explain_memory(&mut self) {
         if let Some(at) = memchr::memmem::find(&self.line, OUT_OF_MEMORY) {
             let end = at + OUT_OF_MEMORY.len();
             self.line.splice(end..end, *b": raise lua-memory-limit");

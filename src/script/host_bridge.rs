@@ -48,13 +48,13 @@ scoped_thread_local!(
 
 /// The time of this thread's host; `None` outside of a run.
 #[inline]
-pub fn now_ns() -> Option<u64> {
+pub(crate) fn now_ns() -> Option<u64> {
     HOST.is_set().then(|| HOST.with(|host| host.now_ns()))
 }
 
 /// The checkpoint of the hook: returns whether the script must end. It neither uses Lua's stack nor panics. The interpreter must
 /// have its bridge as application data.
-pub fn must_stop(lua: &Lua) -> bool {
+pub(crate) fn must_stop(lua: &Lua) -> bool {
     let Some(bridge) = lua.app_data_ref::<Rc<HostBridge>>() else { return true };
     match catch_unwind(AssertUnwindSafe(|| bridge.checkpoint(lua))) {
         Ok(outcome) => outcome.is_err(),
@@ -151,7 +151,7 @@ impl HostBridge {
 
     /// Lends `host` to the interpreter while `run` runs. Call [`Self::close`] afterwards, whatever the
     /// outcome.
-    pub fn with_host_lent<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
+    pub(crate) fn with_host_lent<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
         self.proto.set(Proto::Resp2);
         self.random.set(None);
         self.caught.take();
@@ -169,7 +169,7 @@ impl HostBridge {
 
     /// Frees the request and the reply if they are large, so that the heap can use their part of the memory limit.
     #[inline]
-    pub fn release_buffers(&self) {
+    pub(crate) fn release_buffers(&self) {
         self.request.borrow_mut().release();
         let mut reply = self.reply.borrow_mut();
         if reply.capacity() > KEPT_BUFFER_MAX_BYTES {
@@ -182,7 +182,7 @@ impl HostBridge {
     /// # Errors
     /// It does not, even after a garbage collection.
     #[inline]
-    pub fn check_request_size(&self, lua: &Lua, bytes: usize) -> Result<(), Error> {
+    pub(crate) fn check_request_size(&self, lua: &Lua, bytes: usize) -> Result<(), Error> {
         if bytes <= KEPT_BUFFER_MAX_BYTES || bytes <= self.room_bytes(lua) {
             return Ok(());
         }
@@ -237,7 +237,7 @@ impl HostBridge {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub fn may_call(&self) -> Result<Option<bool>, Error> {
+    pub(crate) fn may_call(&self) -> Result<Option<bool>, Error> {
         self.with_host(|host| Ok(host.may_call(self.request.borrow().args())))
     }
 
@@ -256,7 +256,7 @@ impl HostBridge {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub fn set_resp(&self, proto: Proto) -> Result<(), Error> {
+    pub(crate) fn set_resp(&self, proto: Proto) -> Result<(), Error> {
         self.with_host(|host| {
             self.proto.set(proto);
             host.set_resp(proto);
@@ -269,7 +269,7 @@ impl HostBridge {
     ///
     /// # Errors
     /// The script must end.
-    pub fn next_random(&self) -> Result<f64, Error> {
+    pub(crate) fn next_random(&self) -> Result<f64, Error> {
         let mut random = match self.random.get() {
             Some(random) => random,
             None if self.is_open() => Drand48::new(self.with_host(|host| Ok(host.entropy()))?),
@@ -282,7 +282,7 @@ impl HostBridge {
 
     /// Chooses a long pause between garbage collections, or Lua's default. Short scripts should not pay for
     /// repeated scans of the libraries; a growing script must not reach the memory limit because of garbage.
-    pub fn set_long_gc_pause(&self, lua: &Lua, is_long: bool) {
+    pub(crate) fn set_long_gc_pause(&self, lua: &Lua, is_long: bool) {
         if self.has_long_gc_pause.replace(is_long) != is_long {
             let pause = if is_long { GC_PAUSE_WHILE_SMALL } else { GC_PAUSE };
             lua.gc_set_mode(GcMode::Incremental(GcIncParams::default().pause(pause)));
@@ -297,7 +297,7 @@ impl HostBridge {
     ///
     /// # Errors
     /// Those of `make`.
-    pub fn with_room<R>(
+    pub(crate) fn with_room<R>(
         &self,
         lua: &Lua,
         bytes: usize,
@@ -342,7 +342,7 @@ impl HostBridge {
     }
 
     /// Counts the memory that a caught error has outside of the heap. A very long error ends the script.
-    pub fn count_error(&self, error: &Value) {
+    pub(crate) fn count_error(&self, error: &Value) {
         let Value::Error(error) = error else { return };
         let bytes = failure::size_of_error(error);
         if bytes <= CAUGHT_ERROR_MAX_BYTES {

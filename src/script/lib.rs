@@ -30,18 +30,19 @@
 //! Lua's hook runs between instructions, and cannot interrupt one. So one instruction, or one call between two
 //! checkpoints, may only take time and memory in proportion to the memory limit. A function must not rely on `#t`,
 //! which can be 2^30 for a table of 31 elements, or on the sum of its arguments, which can be one long string many times.
+#![warn(unreachable_pub)]
 
-pub mod c_api;
-pub mod callback;
+mod c_api;
+mod callback;
 pub mod convert;
 pub mod engine;
 pub mod failure;
 pub mod functions;
 pub mod host;
-pub mod host_bridge;
-pub mod pace;
-pub mod readonly_tables;
+mod host_bridge;
+mod pace;
+mod readonly_tables;
 pub mod redis_api;
-pub mod sandbox;
+mod sandbox;
 pub mod stdlib;
 mod timed_compile;

@@ -10,7 +10,7 @@ use std::ffi::c_int;
 /// Instructions between two checkpoints of a fast script.
 const CHECKPOINT_INSTRUCTIONS: c_int = 200;
 /// The longest stride, and so the most slow instructions in a row that pass without a checkpoint.
-pub const STRIDE_MAX: c_int = 20;
+pub(crate) const STRIDE_MAX: c_int = 20;
 /// Time from which a stride is slow.
 const SLOW_NS: u64 = 10_000_000;
 
@@ -22,21 +22,21 @@ thread_local! {
 }
 
 /// The hook's next actions.
-pub struct Step {
+pub(crate) struct Step {
     pub is_checkpoint: bool,
     /// Instructions until the next call of the hook.
     pub stride: c_int,
 }
 
 /// Begins a run on this thread.
-pub fn start(now_ns: u64) {
+pub(crate) fn start(now_ns: u64) {
     STRIDE_START_NS.set(now_ns);
     INSTRUCTIONS.set(0);
 }
 
 /// Counts a stride that has ended now.
 #[inline]
-pub fn advance(stride: c_int, now_ns: u64) -> Step {
+pub(crate) fn advance(stride: c_int, now_ns: u64) -> Step {
     let is_slow = now_ns.saturating_sub(STRIDE_START_NS.replace(now_ns)) >= SLOW_NS;
     let instructions = INSTRUCTIONS.get() + stride;
     let is_checkpoint = is_slow || instructions >= CHECKPOINT_INSTRUCTIONS;

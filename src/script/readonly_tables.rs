@@ -16,7 +16,7 @@ const READ_ONLY: &str = "Attempt to modify a readonly table";
 
 /// The read-only tables of an interpreter and their backing tables.
 #[derive(Clone)]
-pub struct ReadonlyTables {
+pub(crate) struct ReadonlyTables {
     /// Maps each front table to its backing table. Scripts must not reach it.
     pub backing: Table,
     write: Function,
@@ -27,7 +27,7 @@ impl ReadonlyTables {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn new(lua: &Lua) -> Result<Self, Error> {
+    pub(crate) fn new(lua: &Lua) -> Result<Self, Error> {
         let write = callback::create(lua, |lua, ()| -> Result<(), Error> {
             Err(RaisedError::at_caller(lua, READ_ONLY))
         })?;
@@ -39,7 +39,7 @@ impl ReadonlyTables {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn protect(
+    pub(crate) fn protect(
         &self,
         lua: &Lua,
         table: &Table,
@@ -69,7 +69,11 @@ impl ReadonlyTables {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn functions(&self, lua: &Lua, next: &Function) -> Result<Vec<(&'static str, Function)>, Error> {
+    pub(crate) fn functions(
+        &self,
+        lua: &Lua,
+        next: &Function,
+    ) -> Result<Vec<(&'static str, Function)>, Error> {
         let readonly = self.clone();
         let raw_set = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "rawset")?;
@@ -139,7 +143,7 @@ impl ReadonlyTables {
 }
 
 /// The first argument of `function`, which must be a table.
-pub fn table_argument(lua: &Lua, args: &[Value], function: &str) -> Result<Table, Error> {
+fn table_argument(lua: &Lua, args: &[Value], function: &str) -> Result<Table, Error> {
     match args.first() {
         Some(Value::Table(table)) => Ok(table.clone()),
         other => {
@@ -150,7 +154,7 @@ pub fn table_argument(lua: &Lua, args: &[Value], function: &str) -> Result<Table
 }
 
 /// A value's type as Lua names it.
-pub fn type_name(value: &Value) -> &'static str {
+pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
         Value::LightUserData(_) | Value::Error(_) => "userdata",
@@ -163,7 +167,7 @@ pub fn type_name(value: &Value) -> &'static str {
 ///
 /// # Errors
 /// Out of memory.
-pub fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, Function), Error> {
+pub(crate) fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, Function), Error> {
     let own = Rc::clone(bridge);
     let text = callback::create(lua, move |lua, error: Value| {
         let value = caught_value(lua, &own, error)?;
@@ -199,7 +203,7 @@ fn caught_value(lua: &Lua, bridge: &HostBridge, value: Value) -> Result<Value, E
 ///
 /// # Errors
 /// Out of memory.
-pub fn error_table(lua: &Lua, line: &[u8], from_command: bool) -> Result<Table, Error> {
+pub(crate) fn error_table(lua: &Lua, line: &[u8], from_command: bool) -> Result<Table, Error> {
     let table = lua.create_table()?;
     table.raw_set("err", lua.create_string(line)?)?;
     if from_command {
@@ -209,12 +213,12 @@ pub fn error_table(lua: &Lua, line: &[u8], from_command: bool) -> Result<Table, 
 }
 
 /// The first line of an error that the interpreter or mlua raised.
-pub fn first_line(error: &Error) -> String {
+pub(crate) fn first_line(error: &Error) -> String {
     full_message(error).lines().next().unwrap_or_default().to_owned()
 }
 
 /// The full text of an error that the interpreter or mlua raised.
-pub fn full_message(mut error: &Error) -> String {
+pub(crate) fn full_message(mut error: &Error) -> String {
     while let Error::CallbackError { cause, .. } = error {
         error = cause;
     }

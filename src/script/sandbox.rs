@@ -50,7 +50,7 @@ const PRELUDE: &str = include_str!("prelude.lua");
 const CHUNK_NAME_MAX_BYTES: usize = 256;
 
 /// The sandbox of one interpreter.
-pub struct Sandbox {
+pub(crate) struct Sandbox {
     /// The backing table of the globals. Only the engine writes to it.
     pub globals: Table,
     /// The globals as scripts see them.
@@ -65,7 +65,7 @@ pub struct Sandbox {
 }
 
 /// The engine's contributions to the sandbox.
-pub struct SandboxParts<'a> {
+pub(crate) struct SandboxParts<'a> {
     pub bridge: &'a Rc<HostBridge>,
     /// The table `redis`, not yet read-only.
     pub api: &'a Table,
@@ -77,7 +77,7 @@ pub struct SandboxParts<'a> {
 ///
 /// # Errors
 /// Out of memory.
-pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
+pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     let SandboxParts { bridge, api, libraries } = parts;
     let raw = lua.globals();
     timed_compile::prepare(lua, &raw)?;
@@ -247,7 +247,7 @@ fn basics(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
 ///
 /// # Errors
 /// The argument is not a number, or is missing and has no default.
-pub fn integer(
+pub(crate) fn integer(
     lua: &Lua,
     args: &[Value],
     index: usize,
@@ -331,7 +331,7 @@ fn load_error(lua: &Lua, message: &str) -> Result<LoadResult, Error> {
 ///
 /// # Errors
 /// The source does not compile, takes too long to, or is bytecode.
-pub fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
+pub(crate) fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
     // C ends the name at the first NUL.
     let name = name.split('\0').next().unwrap_or_default();
     if timed_compile::is_needed(source) {
@@ -353,7 +353,7 @@ fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
 ///
 /// # Errors
 /// The argument is missing or of another type.
-pub fn string(lua: &Lua, args: &[Value], index: usize, function: &str) -> Result<LuaString, Error> {
+pub(crate) fn string(lua: &Lua, args: &[Value], index: usize, function: &str) -> Result<LuaString, Error> {
     let Some(value) = args.get(index) else {
         return Err(RaisedError::bad_argument(lua, index + 1, function, "string expected, got no value"));
     };

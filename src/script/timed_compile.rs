@@ -22,12 +22,12 @@ const LOAD: &str = "load";
 ///
 /// # Errors
 /// Out of memory.
-pub fn prepare(lua: &Lua, raw: &Table) -> Result<(), Error> {
+pub(crate) fn prepare(lua: &Lua, raw: &Table) -> Result<(), Error> {
     lua.set_named_registry_value(LOAD, raw.get::<Function>("load")?)
 }
 
 /// Whether this is source code that could take long.
-pub fn is_needed(source: &[u8]) -> bool {
+pub(crate) fn is_needed(source: &[u8]) -> bool {
     source.len() >= TIMED_MIN_BYTES && source[0] != BYTECODE_MARK
 }
 
@@ -35,7 +35,7 @@ pub fn is_needed(source: &[u8]) -> bool {
 ///
 /// # Errors
 /// The source does not compile within the limit.
-pub fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
+pub(crate) fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
     let deadline_ns = thread_cpu_ns() + COMPILE_MAX_NS;
     let mut pieces = source.chunks(PIECE_BYTES);
     let mut is_late = false;

@@ -25,7 +25,7 @@ const IDLE_PERMILLE: u64 = 500;
 const STAY_NS: u64 = 10_000_000_000;
 
 /// One worker's measurement of its load.
-pub struct Balancer {
+pub(crate) struct Balancer {
     /// Start of the measurement, and the runtime's busy time until then.
     since_ns: u64,
     busy_before: Duration,
@@ -35,12 +35,12 @@ pub struct Balancer {
 
 impl Balancer {
     /// Starts a measurement on the worker's thread.
-    pub fn new(context: &WorkerContext) -> Self {
+    pub(crate) fn new(context: &WorkerContext) -> Self {
         Self { since_ns: context.hub.clock.mono_ns(), busy_before: busy_time(), was_unbalanced: false }
     }
 
     /// Publishes the load since the last call, and moves a connection if the workers are unbalanced.
-    pub fn balance(&mut self, context: &WorkerContext) {
+    pub(crate) fn balance(&mut self, context: &WorkerContext) {
         let last = mem::replace(self, Self::new(context));
         let busy_ns = self.busy_before.saturating_sub(last.busy_before).as_nanos() as u64;
         let load = busy_ns * 1000 / self.since_ns.saturating_sub(last.since_ns).max(1);

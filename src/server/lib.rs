@@ -16,19 +16,20 @@
 //! - [`threads`]: the threads and their end.
 //! - [`shutdown`]: signals, the final drain, and the end of all connections.
 //! - [`yield_task`]: cooperative yielding between tasks.
+#![warn(unreachable_pub)]
 
-pub mod balance;
-pub mod connection;
-pub mod gateway;
+mod balance;
+mod connection;
+mod gateway;
 pub mod net;
-pub mod pubsub_delivery;
-pub mod replacement;
-pub mod script_thread;
+mod pubsub_delivery;
+mod replacement;
+mod script_thread;
 pub mod shutdown;
-pub mod threads;
-pub mod timer;
-pub mod worker;
-pub mod yield_task;
+mod threads;
+mod timer;
+mod worker;
+mod yield_task;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};

@@ -11,7 +11,7 @@ use larder_hub::Hub;
 use larder_hub::pubsub::forward::{Records, Scope};
 
 /// Delivers the messages in a worker's queue for as long as the worker runs.
-pub async fn deliver(context: Rc<WorkerContext>) {
+pub(crate) async fn deliver(context: Rc<WorkerContext>) {
     let hub = &context.hub;
     loop {
         let partly_delivered = context.undelivered.take();

@@ -51,7 +51,7 @@ pub struct InheritedState {
 }
 
 /// A worker's thread, with all that another one needs to replace it.
-pub struct WorkerThread {
+pub(crate) struct WorkerThread {
     threads: Arc<Threads>,
     stop: watch::Receiver<bool>,
     /// Accepted connections; `None` after the replacement.
@@ -74,7 +74,7 @@ pub struct WorkerThread {
 
 impl WorkerThread {
     /// The thread that starts with this configuration.
-    pub fn new(
+    pub(crate) fn new(
         threads: Arc<Threads>,
         stop: watch::Receiver<bool>,
         queue: mpsc::Receiver<Handoff>,
@@ -98,12 +98,12 @@ impl WorkerThread {
 
     /// Whether another thread continues as this worker.
     #[inline]
-    pub fn is_replaced(&self) -> bool {
+    pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced.get()
     }
 
     /// Starts a background task of the worker. It ends if the thread is replaced.
-    pub fn spawn_background(&self, task: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn_background(&self, task: impl Future<Output = ()> + 'static) {
         let slot: Rc<BackgroundTask> = Rc::new(RefCell::new(Some(Box::pin(task))));
         self.background_tasks.borrow_mut().push(Rc::downgrade(&slot));
         spawn_local(poll_fn(move |cx| match slot.borrow_mut().as_mut() {
@@ -113,18 +113,18 @@ impl WorkerThread {
     }
 
     /// The next accepted connection; `None` if there will be no more.
-    pub fn poll_accepted(&self, cx: &mut Context<'_>) -> Poll<Option<Handoff>> {
+    pub(crate) fn poll_accepted(&self, cx: &mut Context<'_>) -> Poll<Option<Handoff>> {
         self.queue.borrow_mut().as_mut().map_or(Poll::Ready(None), |queue| queue.poll_recv(cx))
     }
 
     /// Sends a connection from this replaced thread back to the worker.
-    pub fn return_connection(&self, connection: Handoff) {
+    pub(crate) fn return_connection(&self, connection: Handoff) {
         self.returning.borrow_mut().push(connection);
         self.connection_left.notify_one();
     }
 
     /// Call it when a connection has closed.
-    pub fn on_connection_closed(&self) {
+    pub(crate) fn on_connection_closed(&self) {
         if self.is_replaced() {
             self.connection_left.notify_one();
         }
@@ -143,7 +143,7 @@ impl WorkerThread {
 impl WorkerContext {
     /// Starts a thread that continues as this worker, without the connection whose command is running. Returns
     /// counters for the old thread, or `None` if it was replaced before or must stay.
-    pub fn replace_thread(&self) -> Option<Arc<WorkerStats>> {
+    pub(crate) fn replace_thread(&self) -> Option<Arc<WorkerStats>> {
         if self.thread.is_replaced() {
             return None;
         }
@@ -223,7 +223,7 @@ impl WorkerContext {
     }
 
     /// Waits until the thread is replaced and all its connections have left.
-    pub async fn finish_replaced(&self) {
+    pub(crate) async fn finish_replaced(&self) {
         loop {
             self.thread.connection_left.notified().await;
             let returning = self.thread.returning.take();

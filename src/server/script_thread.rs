@@ -24,7 +24,7 @@ use larder_hub::clients::blocked::Waiter;
 use larder_store::shard_set::ShardSet;
 
 /// Runs the scripts from `requests` until all senders are gone.
-pub fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {
+pub(crate) fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {
     let mut worker = WorkerLocal::for_script_thread(Arc::clone(&hub));
     let requests = Rc::new(requests);
     let waiting = Rc::clone(&requests);

@@ -157,7 +157,7 @@ pub async fn drain(hub: &Hub) -> bool {
 
 /// Waits for the threads that were told to stop, until `shutdown-timeout` after `drained_since_ns`. The shutdown then
 /// continues without them. If one holds a shard, no snapshot is possible, and the process exits with code 1.
-pub fn wait_for_threads(hub: &Hub, threads: &Threads, drained_since_ns: u64) {
+pub(crate) fn wait_for_threads(hub: &Hub, threads: &Threads, drained_since_ns: u64) {
     let used = Duration::from_nanos(hub.clock.mono_ns().saturating_sub(drained_since_ns));
     let left = Duration::from_secs(hub.config.load().shutdown_timeout).saturating_sub(used);
     let running = threads.join_within(left.max(THREADS_WAIT_MIN)).join(", ");

@@ -52,7 +52,7 @@ impl Threads {
 
     /// Waits until all threads have ended, at most for `limit`. Returns the names of the others, which run on
     /// detached.
-    pub fn join_within(&self, limit: Duration) -> Vec<String> {
+    pub(crate) fn join_within(&self, limit: Duration) -> Vec<String> {
         // The pauses are counted, so a suspended process does not use up the time.
         let mut left = limit;
         while !left.is_zero() && !self.handles.lock().iter().all(JoinHandle::is_finished) {

@@ -35,7 +35,7 @@ pub struct Rest {
 }
 
 /// Runs until the server stops. A worker sends to `resumed` when it ends its rest.
-pub fn run(hub: &Hub, workers: &[WorkerHandle], resumed: &Receiver<()>, stop: &watch::Receiver<bool>) {
+pub(crate) fn run(hub: &Hub, workers: &[WorkerHandle], resumed: &Receiver<()>, stop: &watch::Receiver<bool>) {
     let mut memory_check_ns = 0;
     let mut known_memory = None;
     while !*stop.borrow() {

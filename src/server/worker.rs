@@ -94,18 +94,18 @@ pub struct WorkerConfig {
 }
 
 /// Serves connections until the server stops. Fails only if the runtime cannot be built.
-pub fn run(config: WorkerConfig) -> io::Result<()> {
+pub(crate) fn run(config: WorkerConfig) -> io::Result<()> {
     build_runtime()?.block_on(serve(config));
     Ok(())
 }
 
 /// Builds the runtime of a worker's thread.
-pub fn build_runtime() -> io::Result<LocalRuntime> {
+pub(crate) fn build_runtime() -> io::Result<LocalRuntime> {
     Builder::new_current_thread().enable_io().enable_time().build_local(LocalOptions::default())
 }
 
 /// Serves connections until the server stops, or until another thread continues as this worker.
-pub async fn serve(mut config: WorkerConfig) {
+pub(crate) async fn serve(mut config: WorkerConfig) {
     let index = config.index;
     let mut stop = config.stop.clone();
     let inherited = mem::take(&mut config.inherited.connections);

@@ -22,9 +22,9 @@ use larder_base::text::same_bytes;
 /// Bytes before the expiration.
 pub const HEADER_BYTES: usize = 6;
 /// Longest key that is stored in the entry itself.
-pub const INLINE_KEY_MAX: usize = 255;
+pub(crate) const INLINE_KEY_MAX: usize = 255;
 /// Highest access frequency that is counted.
-pub const FREQUENCY_MAX: u8 = 3;
+pub(crate) const FREQUENCY_MAX: u8 = 3;
 
 const KIND_MASK: u8 = 0b11;
 const RAW: u8 = 1 << 4;
@@ -203,7 +203,7 @@ pub fn attributes(cell: &[u8]) -> Attributes<'_> {
 
 /// Sets the cost of the load to 0, if the entry has one.
 #[inline]
-pub fn clear_cost(cell: &mut [u8]) {
+pub(crate) fn clear_cost(cell: &mut [u8]) {
     if has_attributes(cell) {
         let range = attributes_range(cell);
         attributes::clear_cost(&mut cell[range]);
@@ -212,7 +212,7 @@ pub fn clear_cost(cell: &mut [u8]) {
 
 /// Whether the entry has a stale mark (`expiry/stale.rs`).
 #[inline]
-pub fn is_marked_stale(cell: &[u8]) -> bool {
+pub(crate) fn is_marked_stale(cell: &[u8]) -> bool {
     has_attributes(cell) && attributes_head(cell) & STALE_MARK != 0
 }
 
@@ -250,7 +250,7 @@ pub fn reset(cell: &mut [u8], clock: u16) {
 }
 
 /// Copies queue, segment, frequency and access clock from another entry's header.
-pub fn copy_access_stats(cell: &mut [u8], from: &[u8; HEADER_BYTES]) {
+pub(crate) fn copy_access_stats(cell: &mut [u8], from: &[u8; HEADER_BYTES]) {
     cell[0] = from[0] & (0b11 << QUEUE_SHIFT);
     cell[1] = from[1] & !SLACK_MASK;
     cell[3..HEADER_BYTES].copy_from_slice(&from[3..HEADER_BYTES]);
@@ -281,13 +281,13 @@ pub fn key(cell: &[u8]) -> &[u8] {
 
 /// Whether the entry itself holds this key. False for the empty key, which also stands for one in the object.
 #[inline(always)]
-pub fn holds_key(cell: &[u8], wanted: &[u8]) -> bool {
+pub(crate) fn holds_key(cell: &[u8], wanted: &[u8]) -> bool {
     !wanted.is_empty() && same_bytes(key(cell), wanted)
 }
 
 /// The bytes after the key.
 #[inline]
-pub fn payload(cell: &[u8]) -> &[u8] {
+pub(crate) fn payload(cell: &[u8]) -> &[u8] {
     let at = HEADER_BYTES + expiry_bytes(cell[0]) + cell[2] as usize;
     &cell[at..length(cell)]
 }
@@ -304,7 +304,8 @@ pub fn length(cell: &[u8]) -> usize {
 }
 
 /// Records where the payload ends.
-pub fn set_length(cell: &mut [u8], bytes: usize) {
+#[inline]
+pub(crate) fn set_length(cell: &mut [u8], bytes: usize) {
     let slack = cell.len() - bytes;
     cell[1] = (cell[1] & !SLACK_MASK) | slack.min(SLACK_MASK as usize) as u8;
     if slack >= SLACK_MASK as usize {
@@ -315,7 +316,7 @@ pub fn set_length(cell: &mut [u8], bytes: usize) {
 
 /// The bytes after the key, for changes that keep their length.
 #[inline]
-pub fn payload_mut(cell: &mut [u8]) -> &mut [u8] {
+pub(crate) fn payload_mut(cell: &mut [u8]) -> &mut [u8] {
     let at = HEADER_BYTES + expiry_bytes(cell[0]) + cell[2] as usize;
     let end = length(cell);
     &mut cell[at..end]
@@ -323,7 +324,7 @@ pub fn payload_mut(cell: &mut [u8]) -> &mut [u8] {
 
 /// The object number of an [`EntryKind::Object`] entry.
 #[inline]
-pub fn object_number(cell: &[u8]) -> u32 {
+pub(crate) fn object_number(cell: &[u8]) -> u32 {
     let at = HEADER_BYTES + expiry_bytes(cell[0]) + cell[2] as usize;
     let payload = &cell[at..at + size_of::<u32>()];
     u32::from_le_bytes([payload[0], payload[1], payload[2], payload[3]])
@@ -331,7 +332,7 @@ pub fn object_number(cell: &[u8]) -> u32 {
 
 /// Encoding and bytes of an [`EntryKind::Packed`] entry. The encoding's number is the last byte.
 #[inline]
-pub fn packed(cell: &[u8]) -> (PackedEncoding, &[u8]) {
+pub(crate) fn packed(cell: &[u8]) -> (PackedEncoding, &[u8]) {
     let (&encoding, bytes) = payload(cell).split_last().expect("a packed payload is not empty");
     (PackedEncoding::from_number(encoding), bytes)
 }
@@ -360,7 +361,7 @@ fn read_number<const BYTES: usize>(stored: &[u8]) -> u64 {
 }
 
 /// Marks the string as edited in place.
-pub fn set_raw(cell: &mut [u8]) {
+pub(crate) fn set_raw(cell: &mut [u8]) {
     cell[0] |= RAW;
 }
 
@@ -382,7 +383,7 @@ pub fn queue(cell: &[u8]) -> Queue {
 
 /// Records the queue that holds the entry.
 #[inline]
-pub fn set_queue(cell: &mut [u8], queue: Queue) {
+pub(crate) fn set_queue(cell: &mut [u8], queue: Queue) {
     cell[0] = (cell[0] & !(0b11 << QUEUE_SHIFT)) | ((queue as u8) << QUEUE_SHIFT);
 }
 
@@ -393,13 +394,13 @@ pub fn frequency(cell: &[u8]) -> u8 {
 }
 
 #[inline]
-pub fn set_frequency(cell: &mut [u8], frequency: u8) {
+pub(crate) fn set_frequency(cell: &mut [u8], frequency: u8) {
     cell[1] = (cell[1] & SLACK_MASK) | (frequency << FREQUENCY_SHIFT);
 }
 
 /// Whether the entry has the highest frequency and this access clock, so that another access changes nothing.
 #[inline]
-pub fn is_touched(cell: &[u8], clock: u16) -> bool {
+pub(crate) fn is_touched(cell: &[u8], clock: u16) -> bool {
     frequency(cell) == FREQUENCY_MAX && access_clock(cell) == clock
 }
 
@@ -417,24 +418,25 @@ pub fn touch(cell: &mut [u8], clock: u16) -> bool {
     true
 }
 
-pub fn set_access_clock(cell: &mut [u8], clock: u16) {
+#[inline]
+pub(crate) fn set_access_clock(cell: &mut [u8], clock: u16) {
     cell[3..5].copy_from_slice(&clock.to_le_bytes());
 }
 
 /// The access clock: seconds modulo 2^16.
-pub fn access_clock(cell: &[u8]) -> u16 {
+pub(crate) fn access_clock(cell: &[u8]) -> u16 {
     u16::from_le_bytes([cell[3], cell[4]])
 }
 
 /// The queue segment that holds the entry. Undefined outside a queue.
 #[inline]
-pub fn segment_id(cell: &[u8]) -> u8 {
+pub(crate) fn segment_id(cell: &[u8]) -> u8 {
     cell[5]
 }
 
 /// Records the queue segment that holds the entry.
 #[inline]
-pub fn set_segment_id(cell: &mut [u8], segment_id: u8) {
+pub(crate) fn set_segment_id(cell: &mut [u8], segment_id: u8) {
     cell[5] = segment_id;
 }
 

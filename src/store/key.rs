@@ -54,12 +54,6 @@ impl ShardMap {
         Self { database_slot, ..self.clone() }
     }
 
-    /// The map of the keys in a slot.
-    #[must_use]
-    pub fn of_slot(&self, slot: Slot) -> Self {
-        self.of_database(slot.database())
-    }
-
     /// The map of the keys in a shard.
     #[must_use]
     pub fn of_shard(&self, shard: usize) -> Self {

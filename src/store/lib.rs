@@ -39,6 +39,7 @@
 //! transfer/    copies of slots and the log of their changes, for migration and replication
 //! capture/     snapshots: the keys as RDB records, while clients write
 //! ```
+#![warn(unreachable_pub)]
 
 pub mod attributes;
 pub mod capture;
@@ -47,7 +48,7 @@ pub mod curve;
 pub mod db;
 pub mod entry;
 pub mod eviction;
-pub mod expiry;
+mod expiry;
 pub mod index;
 pub mod key;
 pub mod keyspace;

@@ -81,7 +81,7 @@ impl ShardSet {
     }
 
     /// The first shard from `start` on, or else the first of all.
-    pub fn next_from(self, start: usize) -> Option<usize> {
+    pub(crate) fn next_from(self, start: usize) -> Option<usize> {
         self.without(Self::below(start)).into_iter().next().or_else(|| self.into_iter().next())
     }
 }

@@ -28,7 +28,7 @@ fn path(hub: &Hub) -> Option<PathBuf> {
 }
 
 /// Takes over the record of an earlier process. Call it before the node starts.
-pub fn load(hub: &Hub) {
+pub(crate) fn load(hub: &Hub) {
     let Some(path) = path(hub) else { return };
     match file::read(&path, FILE_MAX_BYTES).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
         Ok(record) => hub.events.restore_losses(record),
@@ -38,7 +38,7 @@ pub fn load(hub: &Hub) {
 }
 
 /// Saves the record whenever it changes, as long as the node runs.
-pub async fn save_changes(hub: Arc<Hub>) {
+pub(crate) async fn save_changes(hub: Arc<Hub>) {
     let Some(path) = path(&hub) else { return };
     let mut records = hub.events.subscribe_to_losses();
     while records.changed().await.is_ok() {

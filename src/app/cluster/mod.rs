@@ -56,7 +56,7 @@ const WORKERS_PER_REPLICATION_THREAD: usize = 2;
 const REPLICATION_THREADS_MAX: usize = 16;
 
 /// The control thread of a running cluster node.
-pub struct NodeThread {
+pub(crate) struct NodeThread {
     has_no_clients: oneshot::Sender<()>,
     stopped: mpsc::Receiver<(SavedNode, SlotSet)>,
     thread: thread::JoinHandle<()>,
@@ -65,12 +65,12 @@ pub struct NodeThread {
 impl NodeThread {
     /// Waits until the node has stopped serving for a shutdown. Returns its state for the next process, and the slots
     /// with its keys.
-    pub fn wait_until_stopped(&self) -> Option<(SavedNode, SlotSet)> {
+    pub(crate) fn wait_until_stopped(&self) -> Option<(SavedNode, SlotSet)> {
         self.stopped.recv().ok()
     }
 
     /// Ends the node after the last client has gone.
-    pub fn end(self) {
+    pub(crate) fn end(self) {
         drop(self.has_no_clients);
         // A panic has been printed.
         let _ = self.thread.join();
@@ -121,7 +121,7 @@ pub(super) fn new_runtime() -> anyhow::Result<Runtime> {
 ///
 /// # Errors
 /// One line for the operator.
-pub fn start(
+pub(crate) fn start(
     hub: &Arc<Hub>,
     config: &Config,
     clients: &[SocketAddr],

@@ -12,7 +12,7 @@ use larder_peer::node::Node;
 
 /// Saves the rules whenever they change, as long as the node runs. After a failure, the next slot table causes another
 /// attempt.
-pub async fn save_changes(node: Arc<Node>) {
+pub(crate) async fn save_changes(node: Arc<Node>) {
     let hub = node.hub();
     let Some(path) = rule_sources::path(&hub.config.load()) else { return };
     let mut tables = node.ownership().subscribe();

@@ -21,7 +21,7 @@ type Keys = (Vec<u8>, Option<Vec<u8>>);
 ///
 /// # Errors
 /// Other machines can reach the node, and a secret is missing or short.
-pub fn keys(config: &Config, listen: &[SocketAddr]) -> anyhow::Result<Keys> {
+pub(crate) fn keys(config: &Config, listen: &[SocketAddr]) -> anyhow::Result<Keys> {
     config.check_cluster_secret(listen.iter().map(SocketAddr::ip))?;
     let key = |secret: &Secret| {
         Some(secret.expose()).filter(|text| !text.is_empty()).map(|text| stretch(text, &config.cluster_name))
@@ -30,7 +30,7 @@ pub fn keys(config: &Config, listen: &[SocketAddr]) -> anyhow::Result<Keys> {
 }
 
 /// Starts a thread that gives the node new secrets from their files, if it has any. The thread ends with the node.
-pub fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
+pub(crate) fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
     let mut config = Config::clone(&node.hub().config.load());
     let node = Arc::downgrade(node);
     if config.cluster_secret_file.is_empty() && config.cluster_secret_accepted_file.is_empty() {

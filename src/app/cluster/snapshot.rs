@@ -19,20 +19,20 @@ use larder_peer::slots::progress::{self, REPORT_PERIOD};
 use larder_persistence::restart::LoadedFile;
 
 /// A thread that tells the other nodes of the progress of a snapshot, until the value is dropped.
-pub struct ProgressReports {
+pub(crate) struct ProgressReports {
     _is_needed: oneshot::Sender<()>,
 }
 
 impl ProgressReports {
     /// Reports the load of the snapshot of `saved`. `clients` are the addresses that serve clients.
-    pub fn of_load(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
+    pub(crate) fn of_load(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
         Self::start(hub, clients, saved, |hub| SnapshotProgress::Loading {
             bytes: hub.persistence.status().load.loaded_bytes,
         })
     }
 
     /// Reports the save at a shutdown.
-    pub fn of_save(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
+    pub(crate) fn of_save(hub: &Arc<Hub>, clients: &[SocketAddr], saved: SavedNode) -> Option<Self> {
         Self::start(hub, clients, saved, |hub| SnapshotProgress::Saving {
             keys: hub.persistence.status().final_saved_keys.unwrap_or(0),
         })
@@ -74,7 +74,7 @@ impl ProgressReports {
 }
 
 /// A snapshot whose keys are loaded, before the cluster has decided on them.
-pub struct LoadedSnapshot {
+pub(crate) struct LoadedSnapshot {
     node: SavedNode,
     file: LoadedFile,
     /// The number of keys in each slot.
@@ -83,14 +83,14 @@ pub struct LoadedSnapshot {
 
 impl LoadedSnapshot {
     /// Call it before the node starts, because that purges keys.
-    pub fn new(hub: &Hub, node: SavedNode, file: LoadedFile) -> Self {
+    pub(crate) fn new(hub: &Hub, node: SavedNode, file: LoadedFile) -> Self {
         let keys = SlotSet::all().iter().map(|slot| (slot, hub.keyspace.slot_len(slot) as u64)).collect();
         Self { node, file, keys }
     }
 
     /// Removes the file once the slot table lists this process: no later process can use it, and the next one needs its
     /// room. A file with keys that the cluster has not taken is kept.
-    pub async fn release(self, node: Arc<Node>) {
+    pub(crate) async fn release(self, node: Arc<Node>) {
         if node.ownership().predecessor().is_none() {
             return self.file.keep("it belongs to another node or cluster, so its keys are discarded");
         }

@@ -31,7 +31,7 @@ fn path(config: &Config) -> Option<PathBuf> {
 ///
 /// # Errors
 /// The file cannot be read or is invalid.
-pub fn load(hub: &Hub) -> anyhow::Result<()> {
+pub(crate) fn load(hub: &Hub) -> anyhow::Result<()> {
     let Some(path) = path(&hub.config.load()) else { return Ok(()) };
     let bytes = match file::read(&path, FILE_MAX_BYTES) {
         // The start of the node reports a `dir` that is no directory.
@@ -48,7 +48,7 @@ pub fn load(hub: &Hub) -> anyhow::Result<()> {
 
 /// Saves the users whenever they change, as long as the node runs. After a failure, the next slot table causes another
 /// attempt.
-pub async fn save_changes(node: Arc<Node>) {
+pub(crate) async fn save_changes(node: Arc<Node>) {
     let hub = node.hub();
     let Some(path) = path(&hub.config.load()) else { return };
     let mut tables = node.ownership().subscribe();

@@ -20,7 +20,7 @@ static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(System::new
 
 /// A system without the extensions of Linux.
 #[derive(Clone, Copy, Debug)]
-pub struct Portable;
+pub(crate) struct Portable;
 
 impl OperatingSystem for Portable {
     /// On macOS this clock counts sleep, unlike the one behind Rust's `Instant`.

@@ -1,7 +1,7 @@
 //! The counters of a rule at one moment, for PREFIX STATS and Prometheus.
 
 /// Buckets of the costs of loads. Bucket `n` counts costs below 2^n ms, and the last one all others.
-pub const COST_BUCKETS: usize = 18;
+pub(crate) const COST_BUCKETS: usize = 18;
 
 /// The values of a [`RuleStats`](super::stats::RuleStats), which describes them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

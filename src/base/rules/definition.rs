@@ -12,9 +12,9 @@ use crate::num::parse_u64;
 /// Rules of the configuration, and again rules of PREFIX SET. Each has its own labels in the metrics.
 pub const RULES_MAX: usize = 1000;
 /// Longest prefix of a rule.
-pub const PREFIX_BYTES_MAX: usize = 128;
+const PREFIX_BYTES_MAX: usize = 128;
 /// Largest `JITTER`.
-pub const JITTER_PERCENT_MAX: u8 = 50;
+const JITTER_PERCENT_MAX: u8 = 50;
 
 /// Rules by their keys.
 pub type RuleDefinitions = BTreeMap<RuleScope, RuleOptions>;

@@ -68,12 +68,12 @@ impl RuleStats {
     }
 
     /// Reads that have found their key.
-    pub fn hits(&self) -> u64 {
+    pub(crate) fn hits(&self) -> u64 {
         self.reads.iter().map(|reads| reads.hits.load(Ordering::Relaxed)).sum()
     }
 
     /// Reads that have not found their key.
-    pub fn misses(&self) -> u64 {
+    pub(crate) fn misses(&self) -> u64 {
         self.reads.iter().map(|reads| reads.misses.load(Ordering::Relaxed)).sum()
     }
 

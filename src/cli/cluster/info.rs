@@ -4,32 +4,32 @@ use larder_client::connection::{Fields, ServerConnection};
 
 /// The fields of CLUSTER INFO. One that the node's release lacks is empty.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterInfo(pub Fields);
+pub(crate) struct ClusterInfo(pub Fields);
 
 impl ClusterInfo {
     /// Asks a node at its client port.
-    pub fn query(connection: &mut ServerConnection) -> anyhow::Result<Self> {
+    pub(crate) fn query(connection: &mut ServerConnection) -> anyhow::Result<Self> {
         let mut fields = connection.call_fields(&["CLUSTER", "INFO"])?;
         // Only INFO has the colons in a reason, since clients split CLUSTER INFO at each colon.
         fields.extend(connection.call_fields(&["INFO", "cluster"])?);
         Ok(Self(fields))
     }
 
-    pub fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    pub fn number(&self, name: &str) -> Option<u64> {
+    pub(crate) fn number(&self, name: &str) -> Option<u64> {
         self.text(name).parse().ok()
     }
 
     /// The ids of the voters.
-    pub fn voters(&self) -> Vec<&str> {
+    pub(crate) fn voters(&self) -> Vec<&str> {
         self.text("cluster_voters").split(',').filter(|id| !id.is_empty()).collect()
     }
 
     /// The state of the node with its reason. It completes "the node is".
-    pub fn node_state(&self) -> String {
+    pub(crate) fn node_state(&self) -> String {
         let state = match self.text("cluster_node_state") {
             "discovering" => "looking for its cluster",
             "lease_expired" => "without a quorum",

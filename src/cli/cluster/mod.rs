@@ -9,7 +9,7 @@
 //! - `info`: the state of one node
 //! - [`demo`]: `larder cluster demo`, which starts a cluster
 
-pub mod demo;
+pub(crate) mod demo;
 mod info;
 mod nodes;
 mod status;
@@ -39,7 +39,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A subcommand and its arguments. The comments on variants and fields are the help texts.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum ClusterTask {
+pub(crate) enum ClusterTask {
     /// Show health, nodes, slots, databases and migrations; exit with 0 if ok, 2 if degraded, 3 if down
     Status {
         #[command(flatten)]
@@ -111,7 +111,7 @@ pub enum ClusterTask {
 
 /// A subcommand of `larder cluster config`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum ConfigTask {
+pub(crate) enum ConfigTask {
     /// Run CONFIG SET at all nodes; fail if one is not reached
     Set {
         #[command(flatten)]
@@ -124,7 +124,7 @@ pub enum ConfigTask {
 
 impl ClusterTask {
     /// The flags that name the node to contact.
-    pub fn server(&self) -> &ServerFlags {
+    pub(crate) fn server(&self) -> &ServerFlags {
         let (Self::Status { server, .. }
         | Self::Drain { server, .. }
         | Self::Undrain { server, .. }
@@ -139,14 +139,14 @@ impl ClusterTask {
 
 /// A subcommand and the node to contact.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterCommand {
+pub(crate) struct ClusterCommand {
     pub target: ServerTarget,
     pub task: ClusterTask,
 }
 
 impl ClusterCommand {
     /// Runs the subcommand. The error is one line for the user.
-    pub fn run(&self) -> anyhow::Result<Output> {
+    pub(crate) fn run(&self) -> anyhow::Result<Output> {
         self.execute().map_err(|error| {
             let text = format!("{error:#}");
             if text.contains("cluster support disabled") {

@@ -16,7 +16,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A node in CLUSTER NODES.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeEntry {
+pub(crate) struct NodeEntry {
     /// 40 hex digits.
     pub id: String,
     /// Host and port for clients.
@@ -30,7 +30,7 @@ pub struct NodeEntry {
 }
 
 /// Asks a node at its client port for all nodes.
-pub fn list(connection: &mut ServerConnection) -> anyhow::Result<Vec<NodeEntry>> {
+pub(crate) fn list(connection: &mut ServerConnection) -> anyhow::Result<Vec<NodeEntry>> {
     Ok(parse(&connection.call_text(&["CLUSTER", "NODES"])?))
 }
 
@@ -53,7 +53,7 @@ fn parse(text: &str) -> Vec<NodeEntry> {
 }
 
 /// Finds a node by name with or without its port, by id, by a unique prefix of an id, or by address.
-pub fn find(target: &ServerTarget, wanted: &str) -> anyhow::Result<NodeEntry> {
+pub(crate) fn find(target: &ServerTarget, wanted: &str) -> anyhow::Result<NodeEntry> {
     let mut connection = ServerConnection::open(target)?;
     let nodes = list(&mut connection)?;
     let health = HealthInfo::query(&mut connection, target)?.report;
@@ -79,7 +79,7 @@ fn choose<'a>(nodes: &'a [NodeEntry], health: &HealthReport, wanted: &str) -> an
 }
 
 /// The client port of the node that has sent this `INFO health` at `target`, which may be its gateway port.
-pub fn client_port(target: &ServerTarget, info: &HealthInfo) -> anyhow::Result<ServerTarget> {
+pub(crate) fn client_port(target: &ServerTarget, info: &HealthInfo) -> anyhow::Result<ServerTarget> {
     let Some(address) = &info.client_address else { return Ok(target.clone()) };
     if address.is_empty() {
         bail!("this is the gateway port of a node that has not joined; use its client port");
@@ -92,7 +92,7 @@ pub fn client_port(target: &ServerTarget, info: &HealthInfo) -> anyhow::Result<S
 }
 
 /// Calls `ask` with a connection to each node, several at a time. Returns the results in the order of the nodes.
-pub fn ask_each<T: Send>(
+pub(crate) fn ask_each<T: Send>(
     target: &ServerTarget,
     nodes: &[NodeEntry],
     ask: impl Fn(&mut ServerConnection) -> anyhow::Result<T> + Sync,

@@ -40,7 +40,7 @@ const JSON_NUMBERS: [(&str, &str); 9] = [
 ];
 
 /// Runs the subcommand at any port of a node. The error is one line for the user.
-pub fn run(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
+pub(crate) fn run(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
     let status = Status::query(target)?;
     let verdict = status.overview.as_ref().map_or_else(|| status.health.report.clone(), HealthReport::of);
     Ok(verdict.output(if json { format!("{}\n", status.json(&verdict)) } else { status.text() }))

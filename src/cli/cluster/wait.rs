@@ -12,7 +12,7 @@ use larder_cluster::health::{Health, Verdict};
 
 /// The answers of the nodes in one round.
 #[derive(Debug, Default)]
-pub struct Round {
+pub(crate) struct Round {
     /// The answer of the contacted node.
     own: ClusterInfo,
     /// The verdict of the contacted node.
@@ -24,7 +24,7 @@ pub struct Round {
 
 impl Round {
     /// Asks the node at this client port, then all nodes in its list.
-    pub fn ask(target: &ServerTarget) -> anyhow::Result<Self> {
+    pub(crate) fn ask(target: &ServerTarget) -> anyhow::Result<Self> {
         let mut connection = ServerConnection::open(target)?;
         let own = ClusterInfo::query(&mut connection)?;
         let mut listed = nodes::list(&mut connection)?;
@@ -36,13 +36,13 @@ impl Round {
     }
 
     /// Number of nodes that are not absent.
-    pub fn present_nodes(&self) -> usize {
+    pub(crate) fn present_nodes(&self) -> usize {
         self.present.len()
     }
 
     /// The first reason why fewer than `size` nodes serve, why the forecast of one of them has unfinished work, or
     /// why the verdict is not `ok` although all nodes are present.
-    pub fn first_problem(&self, size: usize) -> Option<String> {
+    pub(crate) fn first_problem(&self, size: usize) -> Option<String> {
         let own = &self.own;
         if own.text("cluster_state") != "ok" {
             let why = [own.text("cluster_node_state"), own.text("cluster_node_state_reason")].join(" ");

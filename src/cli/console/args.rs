@@ -29,7 +29,7 @@ const MISSING_MODES: [(&[&str], &str); 8] = [
 #[command(args_override_self = true, mut_arg("user", |user| user.short(None)), mut_args(take_any_value))]
 #[command(args(flags_without_effect()))]
 #[command(after_help = "`larder cluster` replaces the mode --cluster of redis-cli.")]
-pub struct ConsoleArgs {
+pub(crate) struct ConsoleArgs {
     #[command(flatten)]
     pub(super) server: ServerFlags,
     /// Server as redis://user:password@host:port/database; rediss:// for TLS
@@ -198,7 +198,7 @@ fn flags_without_effect() -> Vec<Arg> {
 }
 
 /// The error for a call of `larder cli` that has the flag of a missing mode. `words` begin with the subcommand.
-pub fn missing_mode(words: &[OsString]) -> Option<anyhow::Error> {
+pub(crate) fn missing_mode(words: &[OsString]) -> Option<anyhow::Error> {
     words.first().filter(|subcommand| *subcommand == "cli")?;
     words.iter().filter_map(|word| word.to_str()).find_map(|word| {
         let (_, replacement) = MISSING_MODES.iter().find(|(flags, _)| flags.contains(&word))?;
@@ -234,7 +234,7 @@ impl ConsoleArgs {
     ///
     /// # Errors
     /// The URL is invalid.
-    pub fn apply_url(&mut self, matches: &ArgMatches) -> anyhow::Result<()> {
+    pub(crate) fn apply_url(&mut self, matches: &ArgMatches) -> anyhow::Result<()> {
         fn merge<T>(flag: &mut Option<T>, part: Option<T>, id: &str, matches: &ArgMatches) {
             if part.is_some() && matches.index_of(id) < matches.index_of("url") {
                 *flag = part;

@@ -146,7 +146,7 @@ impl Scan {
     }
 
     /// Prints each key on a line.
-    pub fn list(&self, options: &SessionOptions) -> anyhow::Result<()> {
+    pub(crate) fn list(&self, options: &SessionOptions) -> anyhow::Result<()> {
         let printer = &options.printer;
         self.run(&mut options.connect_for_mode()?, 1, |_, keys| {
             let mut lines = Vec::new();
@@ -163,7 +163,7 @@ impl Scan {
     }
 
     /// Prints the biggest key and the totals of each type.
-    pub fn biggest_keys(&self, options: &SessionOptions, measure: Measure) -> anyhow::Result<()> {
+    pub(crate) fn biggest_keys(&self, options: &SessionOptions, measure: Measure) -> anyhow::Result<()> {
         let mut connection = options.connect_for_mode()?;
         let mut progress = Progress::begin(&mut connection, "biggest")?;
         let mut totals: [TypeTotals; TYPES.len()] = Default::default();
@@ -206,7 +206,7 @@ impl Scan {
     }
 
     /// Prints the keys with the highest counters of an LFU policy.
-    pub fn hot_keys(&self, options: &SessionOptions) -> anyhow::Result<()> {
+    pub(crate) fn hot_keys(&self, options: &SessionOptions) -> anyhow::Result<()> {
         let mut connection = options.connect_for_mode()?;
         let mut progress = Progress::begin(&mut connection, "hot")?;
         // The counters in descending order, each with its key in quotes.

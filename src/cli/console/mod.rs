@@ -11,7 +11,7 @@
 //! - `snapshot`: `--rdb` and `--functions-rdb`
 //! - `sampling`: `--stat` and `--latency`
 
-pub mod args;
+pub(crate) mod args;
 mod commands;
 mod keys;
 mod pipe;
@@ -51,7 +51,7 @@ const PAUSED_SCAN_COUNT: i64 = 10;
 
 /// The name under which the client was called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub(crate) enum Manner {
     /// A refused login or an error reply ends it with the exit code 1.
     Larder,
     /// As in redis-cli, they do not. Health checks rely on that, for example with a password that the server does not
@@ -64,7 +64,7 @@ impl Manner {
     ///
     /// # Errors
     /// The configuration cannot be read.
-    pub fn version(self, defaults: &Defaults) -> anyhow::Result<String> {
+    pub(crate) fn version(self, defaults: &Defaults) -> anyhow::Result<String> {
         Ok(match self {
             Self::Larder => format!("larder {}\n", version::with_commit()),
             Self::RedisCli(name) => {
@@ -77,14 +77,18 @@ impl Manner {
 
 /// A run of the client.
 #[derive(Debug)]
-pub struct Console {
+pub(crate) struct Console {
     options: SessionOptions,
     args: Box<ConsoleArgs>,
 }
 
 impl Console {
     /// Completes the flags by the configuration. The error is one line for the user.
-    pub fn new(mut args: Box<ConsoleArgs>, manner: Manner, defaults: &Defaults) -> anyhow::Result<Self> {
+    pub(crate) fn new(
+        mut args: Box<ConsoleArgs>,
+        manner: Manner,
+        defaults: &Defaults,
+    ) -> anyhow::Result<Self> {
         // Scripts often pass these flags always, and `--tls` only if the server has it.
         if manner != Manner::Larder && !args.server.tls {
             args.server = ServerFlags {
@@ -125,7 +129,7 @@ impl Console {
     }
 
     /// Runs the mode, the command or the prompt. Returns the exit code; the error is one line for the user.
-    pub fn run(self) -> anyhow::Result<u8> {
+    pub(crate) fn run(self) -> anyhow::Result<u8> {
         let Self { mut options, args } = self;
         let manner = options.manner;
         if args.askpass {

@@ -49,12 +49,12 @@ pub(super) struct Printer {
 
 impl Printer {
     /// Prints a text that is made of replies.
-    pub fn print(&self, text: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn print(&self, text: &[u8]) -> anyhow::Result<()> {
         if self.escapes_controls { print(text) } else { print_raw(text) }
     }
 
     /// Prints a reply to the command `words`.
-    pub fn reply(&self, reply: &[u8], words: &[Vec<u8>]) -> anyhow::Result<()> {
+    pub(crate) fn reply(&self, reply: &[u8], words: &[Vec<u8>]) -> anyhow::Result<()> {
         let is_meant = |names: &&[&str]| {
             names.len() <= words.len()
                 && names.iter().zip(words).all(|(name, word)| word.eq_ignore_ascii_case(name.as_bytes()))
@@ -80,7 +80,7 @@ impl Printer {
     }
 
     /// Prints a push message that has arrived before a reply.
-    pub fn push(&self, message: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn push(&self, message: &[u8]) -> anyhow::Result<()> {
         if !self.shows_pushes {
             return Ok(());
         }

@@ -62,17 +62,17 @@ pub(super) struct Session {
 
 impl Session {
     /// A session that connects at its first command.
-    pub fn new(options: SessionOptions) -> Self {
+    pub(crate) fn new(options: SessionOptions) -> Self {
         Self { options, has_failed: false, connection: None, lacks_database: false, is_in_transaction: false }
     }
 
     /// Connects, unless there is a connection. The error is one line for the user, as for all methods.
-    pub fn connect(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn connect(&mut self) -> anyhow::Result<()> {
         self.with_connection(|_, _| Ok(()))
     }
 
     /// Leaves the server for another one.
-    pub fn connect_to(&mut self, host: &str, port: u16) -> anyhow::Result<()> {
+    pub(crate) fn connect_to(&mut self, host: &str, port: u16) -> anyhow::Result<()> {
         let password = self.options.given_password.clone();
         self.options.target = ServerTarget { password, ..self.options.target.at(host, port) };
         self.connection = None;
@@ -81,7 +81,7 @@ impl Session {
     }
 
     /// The text before the cursor, such as `127.0.0.1:6379[2](TX)> `.
-    pub fn prompt(&self) -> String {
+    pub(crate) fn prompt(&self) -> String {
         if self.connection.is_none() {
             return "not connected> ".to_owned();
         }
@@ -94,7 +94,7 @@ impl Session {
     }
 
     /// Sends a command, and prints its reply. After SUBSCRIBE or MONITOR, it prints messages until the connection ends.
-    pub fn run(&mut self, words: &[Vec<u8>]) -> anyhow::Result<()> {
+    pub(crate) fn run(&mut self, words: &[Vec<u8>]) -> anyhow::Result<()> {
         let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
         self.connect()?;
         let reply = match self.call(words, &name) {
@@ -252,7 +252,7 @@ impl Session {
 impl SessionOptions {
     /// A connection for a mode such as `--scan`. As in redis-cli, a refused login ends a mode under each name. The modes
     /// print no replies, so they use RESP2.
-    pub fn connect_for_mode(&self) -> anyhow::Result<ServerConnection> {
+    pub(crate) fn connect_for_mode(&self) -> anyhow::Result<ServerConnection> {
         Ok(self.connect(true, false)?.0)
     }
 

@@ -44,7 +44,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
 /// The arguments of `larder export`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
-pub struct ExportArgs {
+pub(crate) struct ExportArgs {
     /// The file to write
     file: PathBuf,
     /// The server that will load the file; needed if hash fields have a TTL

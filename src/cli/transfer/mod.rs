@@ -19,7 +19,7 @@ use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 
 use crate::output::Output;
-pub use export::ExportArgs;
+pub(crate) use export::ExportArgs;
 use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_config::Config;
 use larder_config::tls::TlsFiles;
@@ -30,11 +30,11 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_MS: u64 = 1_000;
 
 /// Gets a line of progress.
-pub type Report<'a> = &'a (dyn Fn(&str) + Sync);
+pub(crate) type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// A subcommand with its arguments.
 #[derive(Debug)]
-pub enum Transfer {
+pub(crate) enum Transfer {
     ImportFile(PathBuf),
     ImportLive(LiveImport),
     Export(ExportArgs),
@@ -43,7 +43,7 @@ pub enum Transfer {
 
 /// The arguments of an import from a running server.
 #[derive(Debug)]
-pub struct LiveImport {
+pub(crate) struct LiveImport {
     /// A server, or nodes of a cluster.
     seeds: Vec<ServerTarget>,
     /// The only database to copy, into database 0.
@@ -58,7 +58,7 @@ pub struct LiveImport {
 
 /// The arguments of `larder import`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
-pub struct ImportArgs {
+pub(crate) struct ImportArgs {
     /// An RDB file, or redis://user:password@host:port of a server or of nodes of a cluster; rediss:// for TLS.
     /// A final /N copies only database N, into database 0
     #[arg(value_name = "SOURCE", required = true)]
@@ -84,7 +84,7 @@ impl Transfer {
     ///
     /// # Errors
     /// A source is invalid.
-    pub fn import(args: &ImportArgs, config: &Config) -> anyhow::Result<Self> {
+    pub(crate) fn import(args: &ImportArgs, config: &Config) -> anyhow::Result<Self> {
         if let [path] = &args.sources[..]
             && !path.contains("://")
         {
@@ -122,7 +122,7 @@ impl Transfer {
     ///
     /// # Errors
     /// One line for the user.
-    pub fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
+    pub(crate) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
         let server = &ServerTarget { timeout: STEP_TIMEOUT, ..server.clone() };
         let text = match self {
             Self::ImportFile(path) => return import::from_file(path, server, report),

@@ -54,7 +54,7 @@ impl Source {
     ///
     /// # Errors
     /// One line for the user, as for all methods.
-    pub fn discover(seeds: &[ServerTarget]) -> anyhow::Result<Vec<Self>> {
+    pub(crate) fn discover(seeds: &[ServerTarget]) -> anyhow::Result<Vec<Self>> {
         let topology = Topology::discover(seeds)?;
         let endpoints = |found: &Topology| -> BTreeSet<String> {
             found.primaries.iter().map(|primary| primary.endpoint.to_string()).collect()
@@ -99,13 +99,13 @@ impl Source {
     }
 
     /// An error if the owners of the slots have changed since the start. The outer one means that it cannot tell.
-    pub fn check_slot_owners(&self) -> anyhow::Result<anyhow::Result<()>> {
+    pub(crate) fn check_slot_owners(&self) -> anyhow::Result<anyhow::Result<()>> {
         let Some(first) = &self.slot_owners else { return Ok(Ok(())) };
         let current = slot_owners(&mut ServerConnection::open(&self.server)?)?;
         Ok(if current == *first { Ok(()) } else { Err(anyhow!(CHANGED)) })
     }
 
-    pub fn is_streaming(&self) -> bool {
+    pub(crate) fn is_streaming(&self) -> bool {
         *self.progress.phase.lock() == ImportPhase::Streaming
     }
 
@@ -122,14 +122,14 @@ impl Source {
     }
 
     /// Bytes of changes that the target lacks; `None` if the source does not tell.
-    pub fn lag_bytes(&self) -> Option<u64> {
+    pub(crate) fn lag_bytes(&self) -> Option<u64> {
         let offset = self.may_read.then(|| self.offset())?.ok()?;
         Some(offset.saturating_sub(self.progress.offset.load(Ordering::Acquire)))
     }
 
     /// Makes the import end with the changes so far. If the user may not read keys, it asks for a second snapshot, which
     /// tells both the offset and the keys. It then returns the link on which that arrives.
-    pub fn end_stream(&self) -> anyhow::Result<Option<ReplicationLink<'_>>> {
+    pub(crate) fn end_stream(&self) -> anyhow::Result<Option<ReplicationLink<'_>>> {
         if self.may_read {
             let offset = self.offset()?;
             *self.progress.last_offset.lock() = Some(offset);
@@ -142,7 +142,7 @@ impl Source {
     }
 
     /// Pauses the writes for at least this time from now. With 0, it only checks that the user may do so.
-    pub fn pause(&self, seconds: u64) -> anyhow::Result<()> {
+    pub(crate) fn pause(&self, seconds: u64) -> anyhow::Result<()> {
         self.is_paused.fetch_or(seconds > 0, Ordering::Relaxed);
         let mut link = ServerConnection::open(&self.server)?;
         if hello_field(&mut link, "role").is_some_and(|role| role == "replica") {
@@ -160,7 +160,7 @@ impl Source {
     }
 
     /// Ends the pause, if the import has begun one.
-    pub fn resume(&self) {
+    pub(crate) fn resume(&self) {
         if self.is_paused.load(Ordering::Relaxed)
             && let Ok(mut link) = ServerConnection::open(&self.server)
         {

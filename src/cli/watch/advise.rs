@@ -9,13 +9,13 @@ use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_hub::overview::model::{Advice, CurvePoint};
 
 /// The note below suggested rules.
-pub const RULES_NOTE: &str =
+pub(crate) const RULES_NOTE: &str =
     "A rule inherits nothing. Add the options that PREFIX LIST shows for these keys now.";
 /// Columns of the bar for a hit ratio of 100 %.
 const BAR_COLUMNS: usize = 40;
 
 /// Returns the text to print. The error is one line for the user.
-pub fn run(target: &ServerTarget, json: bool) -> anyhow::Result<String> {
+pub(crate) fn run(target: &ServerTarget, json: bool) -> anyhow::Result<String> {
     let advice = fetch(target)?.advice;
     Ok(if json { serde_json::to_string(&advice)? + "\n" } else { render(&advice, &target.endpoint) })
 }

@@ -19,7 +19,7 @@ const PRINTED_IDS_MAX: usize = 4096;
 
 /// The flags of `larder events`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct EventsArgs {
+pub(crate) struct EventsArgs {
     /// Keep running, and print each new event
     #[arg(short, long)]
     pub follow: bool,
@@ -33,7 +33,7 @@ pub struct EventsArgs {
 ///
 /// # Errors
 /// The first request fails, or the output cannot be written. The text is one line for the user.
-pub fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()> {
+pub(crate) fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()> {
     let mut connection = None;
     let mut events = ask(target, &mut connection)?.events;
     let mut printed = PrintedEvents::default();
@@ -62,11 +62,11 @@ pub fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()> {
 
 /// The ids of the events that were printed, the last seen at the back.
 #[derive(Default)]
-pub struct PrintedEvents(VecDeque<String>);
+pub(crate) struct PrintedEvents(VecDeque<String>);
 
 impl PrintedEvents {
     /// Returns the events that no earlier call has had.
-    pub fn keep_new(&mut self, mut events: Vec<Event>) -> Vec<Event> {
+    pub(crate) fn keep_new(&mut self, mut events: Vec<Event>) -> Vec<Event> {
         let ids = &mut self.0;
         events.retain(|event| {
             // The ids that still occur move to the back, so that only those of past events are forgotten.
@@ -83,12 +83,12 @@ impl PrintedEvents {
 }
 
 /// The line of an event.
-pub fn line(event: &Event) -> String {
+pub(crate) fn line(event: &Event) -> String {
     timed_line(event.at_ms, event.is_warning, &event.to_string())
 }
 
 /// A line in the form of an event. `at_ms` is a Unix time.
-pub fn timed_line(at_ms: u64, is_warning: bool, text: &str) -> String {
+pub(crate) fn timed_line(at_ms: u64, is_warning: bool, text: &str) -> String {
     let mark = if is_warning { "WARN" } else { "" };
     format!("{} {mark:4} {text}\n", time_of_day(at_ms))
 }

@@ -5,10 +5,10 @@
 //! - [`top`]: `larder top`
 //! - [`events`]: `larder events`
 
-pub mod advise;
-pub mod events;
-pub mod report;
-pub mod top;
+pub(crate) mod advise;
+pub(crate) mod events;
+pub(crate) mod report;
+pub(crate) mod top;
 
 use anyhow::Context;
 
@@ -18,7 +18,7 @@ use larder_client::endpoint::ServerTarget;
 use larder_hub::overview::model::Overview;
 
 /// Asks a server for the overview, at any of its client ports. The error is one line for the user.
-pub fn fetch(target: &ServerTarget) -> anyhow::Result<Overview> {
+pub(crate) fn fetch(target: &ServerTarget) -> anyhow::Result<Overview> {
     ask(target, &mut None)
 }
 

@@ -13,19 +13,19 @@ use larder_client::endpoint::ServerTarget;
 use larder_hub::overview::model::{Check, Load, NodeRow, Overview};
 
 /// Runs `larder status`. The error is one line for the user.
-pub fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
+pub(crate) fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
     let overview = fetch(target)?;
     let report = HealthReport::of(&overview);
     Ok(report.output(if json { format!("{}\n", report.json()) } else { summary(&overview) }))
 }
 
 /// The findings, and the table of the nodes.
-pub fn summary(overview: &Overview) -> String {
+pub(crate) fn summary(overview: &Overview) -> String {
     format!("{}\n{}", findings(overview), node_table(overview).text())
 }
 
 /// The verdict, the state of a rollout, and the failed checks.
-pub fn findings(overview: &Overview) -> String {
+pub(crate) fn findings(overview: &Overview) -> String {
     let mut text = HealthReport::of(overview).text(overview.at_ms);
     if let Some(rollout) = rollout(overview) {
         text += &line("rollout", &rollout);
@@ -40,7 +40,7 @@ pub fn findings(overview: &Overview) -> String {
 }
 
 /// Whether the next node may stop; `None` for a single server.
-pub fn rollout(overview: &Overview) -> Option<String> {
+pub(crate) fn rollout(overview: &Overview) -> Option<String> {
     overview.is_cluster.then(|| match &overview.stop_obstacle {
         // The verdict has said it already.
         Some(obstacle) if *obstacle == overview.reason => "stop no node now".to_owned(),
@@ -50,14 +50,14 @@ pub fn rollout(overview: &Overview) -> Option<String> {
 }
 
 /// A line for each node that waits for something. Those that are down have a line of their own.
-pub fn waits(overview: &Overview) -> impl Iterator<Item = String> {
+pub(crate) fn waits(overview: &Overview) -> impl Iterator<Item = String> {
     let waiting =
         overview.nodes.iter().filter(|node| !node.waits_for.is_empty() && node.down_since_ms.is_none());
     waiting.map(|node| format!("{} waits for {}", node.name, node.waits_for))
 }
 
 /// The result of a check, with the next step.
-pub fn finding(check: &Check) -> String {
+pub(crate) fn finding(check: &Check) -> String {
     let Check { subject, finding, next_step, .. } = check;
     if next_step.is_empty() {
         format!("{subject}: {finding}")
@@ -67,7 +67,7 @@ pub fn finding(check: &Check) -> String {
 }
 
 /// The migrations, one text for each pair of nodes, as in `128 slots from cache-1 to cache-4`.
-pub fn migrations(overview: &Overview) -> Vec<String> {
+pub(crate) fn migrations(overview: &Overview) -> Vec<String> {
     let mut pairs = BTreeMap::new();
     for run in overview.slots.iter().filter(|run| run.target.is_some()) {
         *pairs.entry((run.owner, run.target)).or_insert(0) +=
@@ -84,12 +84,12 @@ pub fn migrations(overview: &Overview) -> Vec<String> {
 }
 
 /// The name of the node at a position of [`Overview::nodes`].
-pub fn name_of(overview: &Overview, node: Option<usize>) -> &str {
+pub(crate) fn name_of(overview: &Overview, node: Option<usize>) -> &str {
     node.and_then(|node| overview.nodes.get(node)).map_or("no owner", |node| &node.name)
 }
 
 /// The nodes with their state, contents and place.
-pub fn node_table(overview: &Overview) -> Table<'_, NodeRow> {
+pub(crate) fn node_table(overview: &Overview) -> Table<'_, NodeRow> {
     named_nodes(&overview.nodes)
         .right("memory", measured(memory))
         .right("keys", measured(|load| count(load.keys)))
@@ -100,19 +100,19 @@ pub fn node_table(overview: &Overview) -> Table<'_, NodeRow> {
 }
 
 /// The first columns of a table of the nodes: name and state.
-pub fn named_nodes(nodes: &[NodeRow]) -> Table<'_, NodeRow> {
+pub(crate) fn named_nodes(nodes: &[NodeRow]) -> Table<'_, NodeRow> {
     Table::new(nodes)
         .left("node", |node| node.name.clone())
         .left("state", |node| node.condition.name().to_owned())
 }
 
 /// A cell from the load of a node, which is a dash if the node does not answer.
-pub fn measured(cell: impl Fn(&Load) -> String) -> impl Fn(&NodeRow) -> String {
+pub(crate) fn measured(cell: impl Fn(&Load) -> String) -> impl Fn(&NodeRow) -> String {
     move |node| node.load.as_ref().map_or_else(|| "-".to_owned(), &cell)
 }
 
 /// The used memory with its limit, as in `120 MB of 1 GB`.
-pub fn memory(load: &Load) -> String {
+pub(crate) fn memory(load: &Load) -> String {
     match load.limit_bytes {
         0 => size(load.used_bytes),
         limit => format!("{} of {}", size(load.used_bytes), size(limit)),

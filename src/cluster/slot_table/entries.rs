@@ -35,7 +35,7 @@ impl From<&SlotRange> for SlotEntry {
 
 impl SlotEntry {
     /// Slot after a failover to `owner`. It keeps its keys if that member is in sync, and starts empty otherwise.
-    pub fn assigned_to(self, owner: u16, version: u64) -> Self {
+    pub(crate) fn assigned_to(self, owner: u16, version: u64) -> Self {
         let continues = if self.in_sync.contains(&owner) { self.epoch } else { 0 };
         Self {
             owner,
@@ -49,7 +49,7 @@ impl SlotEntry {
 
     /// Slot after a hand-over to an in-sync member. All copies are equal then, so with `keeps_copies` the former owner
     /// and the other replicas are in sync.
-    pub fn handed_to(mut self, owner: u16, keeps_copies: bool, version: u64) -> Self {
+    pub(crate) fn handed_to(mut self, owner: u16, keeps_copies: bool, version: u64) -> Self {
         let assigned = self.assigned_to(owner, version);
         self.remove_replica(usize::from(owner), version);
         self.add_replica(self.owner);
@@ -57,7 +57,7 @@ impl SlotEntry {
     }
 
     /// Adds an in-sync member, unless all places are taken.
-    pub fn add_replica(&mut self, index: u16) {
+    pub(crate) fn add_replica(&mut self, index: u16) {
         if !self.in_sync.contains(&index) && self.in_sync[REPLICAS_MAX - 1] == NO_OWNER {
             self.in_sync[REPLICAS_MAX - 1] = index;
             self.in_sync.sort_unstable();
@@ -65,7 +65,7 @@ impl SlotEntry {
     }
 
     /// Removes the member with this index from the in-sync members.
-    pub fn remove_replica(&mut self, index: usize, version: u64) {
+    pub(crate) fn remove_replica(&mut self, index: usize, version: u64) {
         if let Some(place) = self.in_sync.iter_mut().find(|known| usize::from(**known) == index) {
             *place = NO_OWNER;
             self.in_sync.sort_unstable();
@@ -73,7 +73,7 @@ impl SlotEntry {
         }
     }
 
-    pub fn to_range(self, start: u16, end: u16) -> SlotRange {
+    pub(crate) fn to_range(self, start: u16, end: u16) -> SlotRange {
         let Self { owner, target, epoch, continues, in_sync, decided_at } = self;
         SlotRange { start, end, owner, target, epoch, continues, in_sync, decided_at }
     }
@@ -81,7 +81,7 @@ impl SlotEntry {
 
 impl SlotTable {
     /// Length of an array with an element for each hash slot, and for each database up to the last used one.
-    pub fn all_slots_count(&self) -> usize {
+    pub(crate) fn all_slots_count(&self) -> usize {
         self.ranges.last().map_or(0, |last| usize::from(last.end) + 1).max(SLOT_COUNT)
     }
 

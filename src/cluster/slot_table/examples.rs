@@ -78,7 +78,7 @@ pub fn fail(table: &mut SlotTable, numbers: &[u8]) {
 }
 
 /// The end of the wait for the present absence of a member.
-pub fn end_of_wait(table: &SlotTable, number: u8) -> TableChange {
+pub(crate) fn end_of_wait(table: &SlotTable, number: u8) -> TableChange {
     let id = member(number).id;
     let absence = table.member(id).and_then(|known| known.absence).unwrap_or_default();
     TableChange::EndWait { id, absence: absence.version, forgets: false }

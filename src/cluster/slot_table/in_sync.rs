@@ -74,7 +74,7 @@ impl SlotTable {
     }
 
     /// Slots that have fewer in-sync members than they should have and the cluster can provide.
-    pub fn under_replicated_slots(&self) -> SlotSet {
+    pub(crate) fn under_replicated_slots(&self) -> SlotSet {
         let candidates = self.replica_candidates();
         let can_follow = candidates.iter().filter(|candidate| candidate.weight > 0).count();
         let is_lacking = |range: &SlotRange| {
@@ -192,11 +192,16 @@ pub(super) mod encoding {
 
     use larder_base::limits::REPLICAS_MAX;
 
-    pub fn serialize<S: Serializer>(in_sync: &[u16; REPLICAS_MAX], serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        in_sync: &[u16; REPLICAS_MAX],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         in_sync.map(|index| index.wrapping_add(1)).serialize(serializer)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<[u16; REPLICAS_MAX], D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<[u16; REPLICAS_MAX], D::Error> {
         let places = <[u16; REPLICAS_MAX]>::deserialize(deserializer)?;
         Ok(places.map(|place| place.wrapping_sub(1)))
     }

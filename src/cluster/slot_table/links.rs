@@ -81,7 +81,7 @@ impl SlotTable {
     }
 
     /// The slots that the gateway of a member cannot serve, because its links to their owners are broken.
-    pub fn slots_cut_off_from(&self, id: NodeId) -> SlotSet {
+    pub(crate) fn slots_cut_off_from(&self, id: NodeId) -> SlotSet {
         let mut slots = SlotSet::default();
         for link in self.broken_links().into_iter().filter(|link| link.from.id == id) {
             slots = slots.union(&self.owned_slots(link.to.id));

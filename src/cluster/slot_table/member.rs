@@ -146,6 +146,7 @@ impl Member {
     }
 
     /// Whether it gets leases.
+    #[inline]
     pub fn is_present(&self) -> bool {
         self.absence.is_none()
     }

@@ -23,10 +23,10 @@ pub mod links;
 mod member;
 mod membership;
 mod placed;
-pub mod replica_plan;
+pub(crate) mod replica_plan;
 pub mod settings;
 mod stopped;
-pub mod validate;
+pub(crate) mod validate;
 pub mod witnesses;
 
 use std::collections::BTreeMap;

@@ -46,7 +46,7 @@ impl SlotTable {
     }
 
     /// Target of each slot as an index into [`Self::members`], or [`NO_OWNER`].
-    pub fn target_owners(&self) -> Vec<u16> {
+    pub(crate) fn target_owners(&self) -> Vec<u16> {
         let mut targets = vec![NO_OWNER; self.all_slots_count()];
         for range in &self.ranges {
             targets[range.numbers()].fill(range.target);

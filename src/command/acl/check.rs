@@ -23,7 +23,7 @@ const OBJECT_MAX_BYTES: usize = 256;
 
 /// Why a request is denied. A greater value is more specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Denied {
+pub(crate) struct Denied {
     pub reason: DenialReason,
     /// Position of the denied key or channel among the arguments; 0 for the command.
     pub at: usize,
@@ -145,7 +145,7 @@ fn check_restricted(
 /// # Errors
 /// NOPERM.
 #[inline]
-pub fn check_script_user(
+pub(crate) fn check_script_user(
     hub: &Hub,
     worker: &WorkerState,
     session: &Session,
@@ -226,13 +226,13 @@ pub(super) fn record_denial(
 }
 
 /// Whether the session's scripts may run a command. A denial does not appear in ACL LOG.
-pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
+pub(crate) fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let named = script_user(session).map(|name| hub.security.users.get(name).unwrap_or_default());
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
 }
 
 /// Returns a function that tells whether the session's client may read a key, and so may learn its name.
-pub fn key_reader(hub: &Hub, session: &Session) -> impl Fn(&[u8]) -> bool + use<> {
+pub(crate) fn key_reader(hub: &Hub, session: &Session) -> impl Fn(&[u8]) -> bool + use<> {
     let user = match script_user(session) {
         Some(name) => Some(hub.security.users.get(name).unwrap_or_default()),
         None => session.login.user.clone(),
@@ -260,7 +260,7 @@ pub(super) fn end_denied_feeds(hub: &Hub) {
 }
 
 /// The most specific reason among those of all selectors; `None` if one of them allows the request.
-pub fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<Denied> {
+pub(crate) fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<Denied> {
     let mut most = Denied::COMMAND;
     for selector in user.all_selectors() {
         most = most.max(selector_denial(selector, command, args)?);

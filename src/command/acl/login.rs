@@ -68,7 +68,7 @@ fn set_user(session: &mut Session, user: Arc<User>, is_authenticated: bool) {
 ///
 /// # Errors
 /// WRONGPASS. The command is marked for a retry if the connection must wait after earlier failures.
-pub fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(), Error> {
+pub(crate) fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(), Error> {
     if cx.now_ms < cx.session.login.next_attempt_ms {
         // A transaction cannot wait.
         cx.must_retry = !cx.data.keeps_locks;

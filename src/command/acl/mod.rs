@@ -19,4 +19,4 @@ pub mod protection;
 mod revocation;
 pub mod rules;
 pub mod sources;
-pub mod specs;
+pub(crate) mod specs;

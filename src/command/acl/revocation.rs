@@ -10,7 +10,7 @@ use larder_hub::security::user::{Selector, User};
 const ROTATION_PASSWORDS: usize = 2;
 
 /// The urgency of a change from `earlier` to `later`. `None` stands for a user that does not exist.
-pub fn urgency(earlier: Option<&User>, later: Option<&User>) -> Urgency {
+pub(crate) fn urgency(earlier: Option<&User>, later: Option<&User>) -> Urgency {
     let Some(later) = later else { return Urgency::LockOut };
     let Some(earlier) = earlier else { return Urgency::Grant };
     if *later == (User { is_enabled: false, ..earlier.clone() }) {

@@ -29,7 +29,7 @@ pub struct AclError(pub String);
 ///
 /// # Errors
 /// The name would not survive in a file or in CLIENT LIST.
-pub fn user_name(name: &[u8]) -> Result<&str, AclError> {
+pub(crate) fn user_name(name: &[u8]) -> Result<&str, AclError> {
     let is_valid = |name: &&str| (1..=NAME_MAX_BYTES).contains(&name.len()) && is_word(name);
     let name = std::str::from_utf8(name).ok().filter(is_valid);
     name.ok_or_else(|| AclError("Usernames can't contain spaces or null characters".to_owned()))

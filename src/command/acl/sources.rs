@@ -37,7 +37,7 @@ impl AgreedUsers {
     }
 
     /// The version of a table's users. It has the generation, because a recovery may use a version again.
-    pub fn version_in(table: &SlotTable) -> TableVersion {
+    pub(crate) fn version_in(table: &SlotTable) -> TableVersion {
         TableVersion { generation: table.generation, version: table.settings_of(USERS).version }
     }
 }
@@ -237,7 +237,7 @@ pub(super) fn save_file(hub: &Hub, path: &str) -> Result<(), AclError> {
 
 /// The users for the parameter `user`, if commands have changed them. `None` with an `aclfile` and in a cluster, which
 /// keep their users in other places.
-pub fn unsaved(hub: &Hub) -> Option<UserRules> {
+pub(crate) fn unsaved(hub: &Hub) -> Option<UserRules> {
     let config = hub.config.load();
     if !config.aclfile.is_empty() || hub.cluster.is_enabled() {
         return None;
@@ -254,7 +254,7 @@ pub fn unsaved(hub: &Hub) -> Option<UserRules> {
 }
 
 /// Records that the configuration now has these users.
-pub fn mark_saved(hub: &Hub, saved: UserRules) {
+pub(crate) fn mark_saved(hub: &Hub, saved: UserRules) {
     change(hub, NO_CALLER, |users| users.configured = saved);
 }
 

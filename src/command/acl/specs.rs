@@ -13,7 +13,7 @@ use larder_resp::shape::Shape;
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("acl", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("acl", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("6.0.0")
     .complexity("Depends on the subcommand.")

@@ -29,7 +29,7 @@ pub(crate) const SELF_FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 const ADMIN_FLAGS: Flags = ADMIN | SELF_FLAGS;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("client", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("client", SUBCOMMANDS)
     .keeps_caching()
     .group(CommandGroup::Connection)
     .categories_exactly(0)

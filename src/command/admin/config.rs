@@ -36,7 +36,7 @@ const AGREED: [&str; 6] = [
 ];
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("2.0.0")
     .complexity("Depends on the subcommand.")
@@ -176,7 +176,7 @@ fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, E
 }
 
 /// Takes over the parameters of a new slot table. A value that this release does not know costs only itself.
-pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
+pub(crate) fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
     for (name, value) in &agreed.entries {
         let text = String::from_utf8_lossy(value);
         let own = param::find(name).map(|param| param.print(&hub.config.load())).unwrap_or_default();

@@ -34,7 +34,7 @@ const ALWAYS: Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
 const CREDENTIALS: &[Arg] = &[Arg::string("username"), Arg::string("password")];
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("auth", auth)
         .arity(-2)
         .flags(ALWAYS)
@@ -264,12 +264,12 @@ fn describe_server(cx: &mut Cx<'_>) {
 }
 
 /// Whether CLIENT LIST can show a text that a client has sent: it has no spaces and no unprintable characters.
-pub fn is_label(text: &[u8]) -> bool {
+pub(crate) fn is_label(text: &[u8]) -> bool {
     text.len() <= LABEL_MAX_BYTES && text.iter().all(u8::is_ascii_graphic)
 }
 
 /// Sets a client's name, which must satisfy [`is_label`].
-pub fn set_name(client: &Client, name: &[u8]) {
+pub(crate) fn set_name(client: &Client, name: &[u8]) {
     client.update_labels(|labels| labels.name = String::from_utf8_lossy(name).into_owned());
 }
 

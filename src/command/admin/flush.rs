@@ -20,7 +20,7 @@ use larder_resp::shape::Shape;
 use larder_store::db::Db;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     flusher("flushdb", flushdb, "Removes all keys from the current database.")
         .gateway(GatewayRule::AllSlots(CoverMerge::Flushed))
         .whole_database()

@@ -22,7 +22,7 @@ use larder_resp::reply::Reply;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("command", info_all)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("command", info_all)
     .subcommands(SUBCOMMANDS)
     .arity(-1)
     .flags(LOADING | STALE)
@@ -155,7 +155,7 @@ const DOCUMENTATION: Shape = Shape::Map(&Shape::Bulk, &Shape::Any);
 const FULL_COMMAND: [Arg; 2] = [Arg::string("command"), Arg::string("arg").optional().multiple()];
 
 /// Returns the HELP subcommand of a container, with the group and categories of its siblings.
-pub const fn help_row(since: &'static str, group: CommandGroup, categories: Categories) -> Spec {
+pub(crate) const fn help_row(since: &'static str, group: CommandGroup, categories: Categories) -> Spec {
     Spec::new("help", help)
         .arity(2)
         .flags(LOADING | STALE)
@@ -170,7 +170,7 @@ pub const fn help_row(since: &'static str, group: CommandGroup, categories: Cate
 }
 
 /// Replies with the syntax and the summary of each subcommand of `args[0]`.
-pub fn help(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn help(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let Some(entry) = registry::table().find(&args[0]) else {
         return Err(Error::InvalidCommand);
     };
@@ -510,12 +510,7 @@ fn write_args(reply: &mut Reply, args: &[Arg]) {
 }
 
 fn write_arg(reply: &mut Reply, arg: &Arg) {
-    let texts = [
-        ("token", arg.token),
-        ("summary", arg.summary),
-        ("since", arg.since),
-        ("deprecated_since", arg.deprecated_since),
-    ];
+    let texts = [("token", arg.token), ("summary", arg.summary), ("since", arg.since)];
     let marks =
         [(arg.optional, "optional"), (arg.multiple, "multiple"), (arg.multiple_token, "multiple_token")];
     let marked = marks.iter().any(|(present, _)| *present);

@@ -18,7 +18,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("latency", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("latency", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("2.8.13")
     .complexity("Depends on the subcommand.")
@@ -118,7 +118,7 @@ const fn query_spec(
 
 /// Adds a command to the latency monitor if it took at least `latency-monitor-threshold`.
 #[inline]
-pub fn record(cx: &mut Cx<'_>, entry: &Command, took_ns: u64) {
+pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, took_ns: u64) {
     let threshold_ms = cx.worker.config().latency_monitor_threshold;
     if threshold_ms != 0 {
         let event = if entry.spec.has(FAST) { "fast-command" } else { "command" };

@@ -22,7 +22,7 @@ use larder_resp::reply::Reply;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("memory", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("memory", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("4.0.0")
     .complexity("Depends on the subcommand.")

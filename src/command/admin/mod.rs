@@ -10,20 +10,20 @@
 //! - [`debug`]: commands for tests
 //! - [`unsupported`]: commands of Redis that only return an error
 
-pub mod client;
-pub mod config;
-pub mod connection;
-pub mod debug;
-pub mod flush;
-pub mod info;
-pub mod introspect;
-pub mod latency;
-pub mod memory;
-pub mod monitor;
+pub(crate) mod client;
+pub(crate) mod config;
+pub(crate) mod connection;
+pub(crate) mod debug;
+pub(crate) mod flush;
+pub(crate) mod info;
+pub(crate) mod introspect;
+pub(crate) mod latency;
+pub(crate) mod memory;
+pub(crate) mod monitor;
 pub mod overview;
-pub mod persistence;
-pub mod server;
-pub mod shutdown;
-pub mod slowlog;
-pub mod tracking;
-pub mod unsupported;
+pub(crate) mod persistence;
+pub(crate) mod server;
+pub(crate) mod shutdown;
+pub(crate) mod slowlog;
+pub(crate) mod tracking;
+pub(crate) mod unsupported;

@@ -18,7 +18,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("monitor", monitor)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("monitor", monitor)
     .arity(1)
     .flags(ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI)
     .group(CommandGroup::Server)
@@ -36,7 +36,7 @@ fn monitor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 /// Sends a command to all monitors.
 #[cold]
-pub fn feed(
+pub(crate) fn feed(
     hub: &Hub,
     session: &Session,
     spec: &Spec,

@@ -13,7 +13,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("shutdown", shutdown)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("shutdown", shutdown)
     .arity(-1)
     .flags(ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)
     .group(CommandGroup::Server)

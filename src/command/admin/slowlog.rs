@@ -19,7 +19,7 @@ use larder_resp::shape::Shape;
 const COUNT_DEFAULT: usize = 10;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("slowlog", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("slowlog", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("2.2.12")
     .complexity("Depends on the subcommand.")
@@ -113,7 +113,7 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 /// Adds a command to the slow log if it took at least `slowlog-log-slower-than`.
 #[inline]
-pub fn record(cx: &mut Cx<'_>, entry: &Command, args: Args<'_>, took_ns: u64) {
+pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, args: Args<'_>, took_ns: u64) {
     // A negative time, which turns the log off, becomes one that no command reaches.
     let slower_than_ns = cx.worker.config().slowlog_log_slower_than.cast_unsigned().saturating_mul(1000);
     if took_ns < slower_than_ns || entry.spec.has(SKIP_SLOWLOG) {

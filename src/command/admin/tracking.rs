@@ -21,7 +21,7 @@ use larder_resp::shape::Shape;
 use std::sync::atomic::Ordering;
 
 /// The row of CLIENT TRACKING.
-pub const TRACKING: Spec = Spec::new("tracking", tracking)
+pub(crate) const TRACKING: Spec = Spec::new("tracking", tracking)
     .arity(-3)
     .flags(SELF_FLAGS)
     .sentinel(SentinelRule::Discovery)
@@ -43,7 +43,7 @@ pub const TRACKING: Spec = Spec::new("tracking", tracking)
     .finish();
 
 /// The row of CLIENT CACHING.
-pub const CACHING: Spec = Spec::new("caching", caching)
+pub(crate) const CACHING: Spec = Spec::new("caching", caching)
     .arity(3)
     .flags(SELF_FLAGS)
     .sentinel(SentinelRule::Discovery)
@@ -56,7 +56,7 @@ pub const CACHING: Spec = Spec::new("caching", caching)
     .finish();
 
 /// The row of CLIENT TRACKINGINFO.
-pub const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
+pub(crate) const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
     .arity(2)
     .flags(SELF_FLAGS)
     .sentinel(SentinelRule::Discovery)
@@ -68,7 +68,7 @@ pub const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
     .finish();
 
 /// The row of CLIENT GETREDIR.
-pub const GETREDIR: Spec = Spec::new("getredir", get_redir)
+pub(crate) const GETREDIR: Spec = Spec::new("getredir", get_redir)
     .arity(2)
     .flags(SELF_FLAGS)
     .sentinel(SentinelRule::Discovery)
@@ -226,7 +226,7 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
 
 /// Tracks the keys of the next command or transaction for another client, which receives a gateway's invalidations. If
 /// that client is gone, the gateway invalidates all keys.
-pub fn track_next_for(hub: &Hub, session: &mut Session, id: u64) {
+pub(crate) fn track_next_for(hub: &Hub, session: &mut Session, id: u64) {
     if let Some(receiver) = hub.clients.get(id).filter(|client| client.has(flag::TRACKING)) {
         let tracking_id = receiver.tracking_id.load(Ordering::Relaxed);
         session.caching =
@@ -235,7 +235,7 @@ pub fn track_next_for(hub: &Hub, session: &mut Session, id: u64) {
 }
 
 /// Ends tracking, as CLIENT TRACKING OFF and RESET do.
-pub fn stop(cx: &mut Cx<'_>) {
+pub(crate) fn stop(cx: &mut Cx<'_>) {
     cx.hub.tracking.stop(&cx.session.client);
     cx.session.caching = CachingState::default();
 }

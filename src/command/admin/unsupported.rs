@@ -12,7 +12,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("bgrewriteaof", no_append_only_file)
         .arity(1)
         .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING)

@@ -54,7 +54,7 @@ pub(super) fn lease_of_token(db: &Db, key: &Key<'_>, token: &[u8], now_ms: u64) 
 
 /// A write whose value is refreshed early.
 #[derive(Clone, Copy, Debug)]
-pub struct Fill {
+pub(crate) struct Fill {
     /// Time for which the value was being loaded.
     cost_ms: u64,
     has_token: bool,
@@ -63,7 +63,12 @@ pub struct Fill {
 impl Fill {
     /// Checks the token of a write with these tags. Returns `None` if the write is refused.
     #[inline(never)]
-    pub fn with_token(cx: &mut Cx<'_>, key: &Key<'_>, token: &[u8], tags: Option<Args<'_>>) -> Option<Self> {
+    pub(crate) fn with_token(
+        cx: &mut Cx<'_>,
+        key: &Key<'_>,
+        token: &[u8],
+        tags: Option<Args<'_>>,
+    ) -> Option<Self> {
         let db = cx.data.db(key);
         if let Some(lease) = lease_of_token(db, key, token, cx.now_ms) {
             if !tags.into_iter().flat_map(Args::iter).any(|tag| db.fill_leases().is_purged_since(&lease, tag))
@@ -83,7 +88,7 @@ impl Fill {
     /// Tells GUARD of a write without a token, also if its condition will fail. Returns a fill only under REFRESH.
     /// A write `is_plain` without a condition and without GET. Call it before the key is looked up for the write.
     #[inline]
-    pub fn without_token(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
+    pub(crate) fn without_token(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
         cx.data.rules?;
         Self::of_last_lease(cx, key, is_plain)
     }
@@ -108,14 +113,14 @@ impl Fill {
 
     /// The cost to store with a value that has this expiration; 0 for no early refresh. The entry does not know the
     /// length of its TTL later, so the limit of the window applies here.
-    pub fn stored_cost_ms(self, expires_at_ms: Option<u64>, now_ms: u64) -> u16 {
+    pub(crate) fn stored_cost_ms(self, expires_at_ms: Option<u64>, now_ms: u64) -> u16 {
         let Some(expires_at_ms) = expires_at_ms else { return 0 };
         let most_ms = expires_at_ms.saturating_sub(now_ms) / (TTL_WINDOWS_MIN * WINDOW_COSTS);
         u16::try_from(self.cost_ms.max(1).min(most_ms)).unwrap_or(u16::MAX)
     }
 
     /// Records the fill, after the value was stored.
-    pub fn finish(self, cx: &mut Cx<'_>, key: &Key<'_>) {
+    pub(crate) fn finish(self, cx: &mut Cx<'_>, key: &Key<'_>) {
         if self.has_token {
             cx.data.db(key).fill_leases().close(key.bytes);
             if let Some(rule) = cx.data.rule(key.bytes) {
@@ -160,7 +165,7 @@ fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, cost_ms: 
 impl<'a> Cx<'a> {
     /// Stops the fills of a key that the command deletes, whether the key exists or not. A handler calls it before it
     /// removes the key.
-    pub fn record_deletion(&mut self, key: &Key<'_>) {
+    pub(crate) fn record_deletion(&mut self, key: &Key<'_>) {
         self.data.db(key).record_deletion(key, self.now_ms);
     }
 

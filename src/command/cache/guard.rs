@@ -28,7 +28,7 @@ use larder_store::observe::fill_leases::{Evidence, Grant, Period};
 const COVERED_LOADS_PERCENT: u64 = 90;
 
 /// The result of a read under GUARD.
-pub enum GuardedRead {
+pub(crate) enum GuardedRead {
     /// The handler replies with this entry.
     Entry(Option<Found>),
     /// The client waits for a fill. The handler returns at once.
@@ -37,7 +37,7 @@ pub enum GuardedRead {
 
 /// Whether a GET that finds its key needs more than the reply: it may be chosen for an early refresh, or end a wait.
 #[inline(always)]
-pub fn concerns_hits(cx: &Cx<'_>) -> bool {
+pub(crate) fn concerns_hits(cx: &Cx<'_>) -> bool {
     cx.data.rules.is_some_and(|rules| rules.has_refresh() || wait::has_waited(cx))
 }
 
@@ -46,7 +46,7 @@ pub fn concerns_hits(cx: &Cx<'_>) -> bool {
 /// # Errors
 /// `WRONGTYPE`.
 #[inline(never)]
-pub fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
+pub(crate) fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
     if let GuardedRead::Entry(found) = read(cx, key)? {
         let found = found.filter(|&found| !refreshes_early(cx, key, found));
         write_value(cx.reply, cx.data.read_db(key), found);
@@ -59,7 +59,7 @@ pub fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
 /// # Errors
 /// `WRONGTYPE`.
 #[inline(always)]
-pub fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
+pub(crate) fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
     if !wait::has_waited(cx)
         && let Some(found) = cx.data.get(key)
     {
@@ -73,7 +73,7 @@ pub fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
 /// # Errors
 /// `WRONGTYPE`.
 #[inline(never)]
-pub fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
+pub(crate) fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
     let outcome = wait_for_keys(cx, [key.bytes].into_iter())?;
     if outcome == FillOutcome::Provisional {
         cx.reply.null();
@@ -98,7 +98,7 @@ pub fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Er
 /// # Errors
 /// As [`wait::wait_for_fill`].
 #[inline(never)]
-pub fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
+pub(crate) fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
     let outcome = wait_for_keys(cx, names.iter())?;
     if wait::has_waited(cx) {
         cx.data.stop_counting_reads();

@@ -14,7 +14,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("hotkeys", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("hotkeys", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("8.6.0")
     .complexity("Depends on the subcommand.")

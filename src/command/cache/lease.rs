@@ -31,7 +31,7 @@ const TIME_MAX_MS: u64 = 600_000;
 
 /// Rows of the command table. Both commands count as writes: only a primary has leases, and a user who cannot fill a key
 /// must not keep others from it. Replicas get nothing of them, so their replies do not wait.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("getlease", getlease)
         .arity(-2)
         .flags(WRITE | BLOCKING | FAST)

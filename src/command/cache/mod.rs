@@ -12,14 +12,14 @@
 //! - `rule_effects`: applies the rules to writes.
 //! - `rule_sources`: keeps the rules of PREFIX SET in `dir` and in the slot table.
 
-pub mod fill;
-pub mod guard;
-pub mod hotkeys;
-pub mod lease;
-pub mod prefix;
+pub(crate) mod fill;
+pub(crate) mod guard;
+pub(crate) mod hotkeys;
+pub(crate) mod lease;
+pub(crate) mod prefix;
 mod prefix_stats;
-pub mod purge;
-pub mod refresh;
-pub mod rule_effects;
+pub(crate) mod purge;
+pub(crate) mod refresh;
+pub(crate) mod rule_effects;
 pub mod rule_sources;
-pub mod sample;
+pub(crate) mod sample;

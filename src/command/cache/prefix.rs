@@ -15,7 +15,7 @@ use larder_resp::reply::Reply;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("1.0.0")
     .complexity("Depends on the subcommand.")

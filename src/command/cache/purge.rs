@@ -30,7 +30,7 @@ use larder_store::index::purge::PurgeTarget;
 const TAGS_PER_PURGE_MAX: usize = 1000;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("purge", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("purge", SUBCOMMANDS)
     .group(CommandGroup::Generic)
     .since("1.0.0")
     .complexity("Depends on the subcommand.")

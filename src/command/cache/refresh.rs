@@ -11,7 +11,7 @@ use larder_store::observe::fill_leases::Grant;
 
 /// Returns whether an entry was filled, and its TTL ends so soon that a client should reload it.
 #[inline(always)]
-pub fn is_refresh_time(db: &Db, found: Found, now_ms: u64) -> bool {
+pub(crate) fn is_refresh_time(db: &Db, found: Found, now_ms: u64) -> bool {
     let attributes = db.attributes(found);
     !attributes.is_empty()
         && db.expires_at_ms(found).is_some_and(|expires_at_ms| {
@@ -41,7 +41,7 @@ fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
 /// Returns whether an existing key counts as missing for EXISTS and SET NX, because a reader got null for it. Flask
 /// checks a null with EXISTS, and Django fills with NX.
 #[inline]
-pub fn hides(cx: &mut Cx<'_>, key: &Key<'_>) -> bool {
+pub(crate) fn hides(cx: &mut Cx<'_>, key: &Key<'_>) -> bool {
     cx.data.rules.is_some()
         && cx.guarding_rule(key).is_some_and(|rule| rule.options.refresh)
         && cx

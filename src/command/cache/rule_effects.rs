@@ -28,7 +28,7 @@ use larder_store::value::ValueType;
 /// # Errors
 /// That of the handler, or `OOM` if the store has no room for an expiration.
 #[inline(never)]
-pub fn call_handler(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn call_handler(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
     let dirty = cx.data.dirty;
     let mark = cx.reply.mark();
     let mut result = (command.handler)(cx, args);
@@ -48,7 +48,7 @@ pub fn call_handler(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Resul
 }
 
 /// Says that the command has written its key to another database, whose rules apply. The handler calls it last.
-pub fn note_target_db(cx: &mut Cx<'_>, db: usize) {
+pub(crate) fn note_target_db(cx: &mut Cx<'_>, db: usize) {
     if cx.data.rules.is_some() {
         cx.data.db = db;
     }
@@ -84,14 +84,14 @@ fn limit_ttl(cx: &mut Cx<'_>, name: &[u8], is_new_value: bool) -> Result<(), Err
 
 /// The expiration that a client has given to an entry, in Unix ms. Conditions such as that of `EXPIRE … NX` concern this
 /// one, so a rule's TTL never takes the place of one that the application asks for.
-pub fn requested_expires_at_ms(db: &Db, found: Found) -> Option<u64> {
+pub(crate) fn requested_expires_at_ms(db: &Db, found: Found) -> Option<u64> {
     db.expires_at_ms(found).filter(|_| !db.attributes(found).has_rule_ttl())
 }
 
 /// The expiration of a plain write, with the jitter of the key's rule. A write is plain if it has neither a
 /// condition nor GET, and no absolute time.
 #[inline(never)]
-pub fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {
+pub(crate) fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {
     // A script may write a lock, or a set of tags that must outlive its members.
     let is_exempt = cx.session.in_script || is_import(cx.session);
     let Some(options) = cx.data.rule(key).filter(|_| !is_exempt).map(|rule| rule.options) else {
@@ -113,7 +113,7 @@ pub fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpda
 /// # Errors
 /// `OOM`.
 #[cold]
-pub fn reject_pinned_keys(
+pub(crate) fn reject_pinned_keys(
     hub: &Hub,
     session: &Session,
     db: usize,
@@ -134,7 +134,7 @@ pub fn reject_pinned_keys(
 ///
 /// # Errors
 /// `OOM`.
-pub fn reject_if_pinned(hub: &Hub, session: &Session, db: usize, key: &[u8]) -> Result<(), Error> {
+pub(crate) fn reject_if_pinned(hub: &Hub, session: &Session, db: usize, key: &[u8]) -> Result<(), Error> {
     if is_import(session) || !is_pinned(hub, db, key) {
         return Ok(());
     }
@@ -148,7 +148,11 @@ pub fn reject_if_pinned(hub: &Hub, session: &Session, db: usize, key: &[u8]) -> 
 ///
 /// # Errors
 /// `OOM`.
-pub fn check_transaction(hub: &Hub, session: &Session, transaction: &Transaction) -> Result<(), Error> {
+pub(crate) fn check_transaction(
+    hub: &Hub,
+    session: &Session,
+    transaction: &Transaction,
+) -> Result<(), Error> {
     let all_bytes = transaction.queue.iter().map(|(_, args)| args.as_args().total_bytes()).sum();
     if !hub.keyspace.exceeds_pinned_share(all_bytes) {
         return Ok(());
@@ -172,13 +176,13 @@ pub fn check_transaction(hub: &Hub, session: &Session, transaction: &Transaction
 }
 
 /// Whether a key has the rule `EVICT no`.
-pub fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
+pub(crate) fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
     hub.rules.load().find(db, key).is_some_and(|rule| rule.options.is_pinned)
 }
 
 /// The value of `maxmemory-policy` for a connection: `noeviction` if its database has `EVICT no` for the empty prefix.
 /// Libraries for queues check it.
-pub fn shown_policy(hub: &Hub, session: &Session) -> EvictionPolicy {
+pub(crate) fn shown_policy(hub: &Hub, session: &Session) -> EvictionPolicy {
     if is_pinned(hub, session.db, b"") {
         EvictionPolicy::NoEviction
     } else {

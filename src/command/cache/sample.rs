@@ -15,7 +15,7 @@ use larder_store::key::Key;
 const SAMPLED_ARGS_MAX: usize = 32;
 
 /// Records the keys of a sampled command that is about to run under its locks. Returns the recorder of its reads.
-pub fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<ReadSample<'a>> {
+pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<ReadSample<'a>> {
     let now_ns = cx.worker.last_end_ns;
     let weight = cx.worker.sampler.restart(&mut cx.worker.rng, now_ns);
     // The commands of a script or transaction are sampled on their own.
@@ -50,7 +50,7 @@ fn exists(cx: &Cx<'_>, key: &Key<'_>) -> bool {
 
 /// Reports the sampled keys of a write that has succeeded to the simulations. The write still has its locks.
 #[inline]
-pub fn simulate_write(cx: &Cx<'_>, spec: &Spec, args: &Args<'_>) {
+pub(crate) fn simulate_write(cx: &Cx<'_>, spec: &Spec, args: &Args<'_>) {
     // Most writes have one key, whose hash is known.
     if cx.data.only_hash().is_none_or(|hash| cx.hub.keyspace.curve.samples(hash)) {
         simulate_keys(cx, spec, *args);

@@ -10,7 +10,7 @@ mod admin;
 mod databases;
 pub mod gateway;
 mod keys;
-pub mod sentinel;
+pub(crate) mod sentinel;
 mod specs;
 mod state;
 mod topology;

@@ -22,7 +22,7 @@ use larder_resp::reply::Reply;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("sentinel", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("sentinel", SUBCOMMANDS)
     .group(CommandGroup::Cluster)
     .since("2.8.4")
     .complexity("Depends on the subcommand.")
@@ -137,7 +137,7 @@ fn is_master_name(cx: &Cx<'_>, name: &[u8]) -> bool {
 }
 
 /// Whether the master that this node has chosen last is the present one. Without a lease, its slot table may be outdated.
-pub fn knows_master(cx: &Cx<'_>) -> bool {
+pub(crate) fn knows_master(cx: &Cx<'_>) -> bool {
     is_leased(cx) || cx.hub.cluster.router.is_stopped()
 }
 
@@ -152,14 +152,14 @@ fn find_master(cx: &Cx<'_>, args: Args<'_>) -> Result<Option<Member>, Error> {
 }
 
 /// The other members that have a Sentinel port and are present.
-pub fn other_sentinels(cx: &Cx<'_>) -> Vec<Member> {
+pub(crate) fn other_sentinels(cx: &Cx<'_>) -> Vec<Member> {
     let view = cx.hub.cluster.router.view();
     let others = view.table.members.iter().filter(|member| member.id != view.node_id);
     others.filter(|member| member.is_present() && member.client_address.sentinel_port != 0).cloned().collect()
 }
 
 /// Writes the reply to ROLE.
-pub fn write_role(cx: &mut Cx<'_>) {
+pub(crate) fn write_role(cx: &mut Cx<'_>) {
     cx.reply.array(2);
     cx.reply.bulk_str("sentinel");
     cx.reply.array(1);

@@ -8,7 +8,7 @@ use crate::core::spec::flags::{ADMIN, Flags, LOADING, NO_ASYNC_LOADING, NOSCRIPT
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_resp::shape::Shape;
 
-pub const SUBCOMMANDS: &[Spec] = &[
+pub(crate) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("slots", topology::slots)
         .arity(2)
         .flags(LOADING | STALE)
@@ -287,7 +287,7 @@ pub const SUBCOMMANDS: &[Spec] = &[
 
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 /// Start of the summaries of unsupported subcommands. The reason follows, and is also part of the error.
-pub const UNSUPPORTED: &str = "Not supported: ";
+pub(crate) const UNSUPPORTED: &str = "Not supported: ";
 
 const BY_WEIGHT: &str = "Not supported: the cluster assigns slots by weight; see cluster-weight.";
 const BY_DRAIN: &str = "Not supported: the cluster assigns slots itself; use CLUSTER DRAIN to empty a node.";

@@ -10,7 +10,7 @@ const CONNECTION_BYTES: usize = 2048;
 
 /// A client's line of CLIENT LIST, with its running command if that is known. Values contain neither spaces nor `=`,
 /// because tools split at both.
-pub fn client_line(client: &Client, running: Option<&registry::Command>, now_ms: u64) -> String {
+pub(crate) fn client_line(client: &Client, running: Option<&registry::Command>, now_ms: u64) -> String {
     let read = |value: &std::sync::atomic::AtomicUsize| value.load(Ordering::Relaxed);
     let labels = client.labels();
     let idle_s = client.idle_ms(now_ms) / 1000;
@@ -80,6 +80,6 @@ fn flag_letters(flags: u32) -> String {
 }
 
 /// Returns the ID of the client that receives a client's invalidations: 0 for itself, -1 without tracking.
-pub fn redirect_of(client: &Client) -> i64 {
+pub(crate) fn redirect_of(client: &Client) -> i64 {
     if client.has(flag::TRACKING) { client.tracking_redirect.load(Ordering::Relaxed) as i64 } else { -1 }
 }

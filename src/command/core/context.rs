@@ -137,7 +137,7 @@ impl WorkerLocal {
     }
 
     /// Creates the state of the thread that loads functions, or applies the commands of a primary.
-    pub fn for_import_thread(hub: Arc<Hub>) -> Self {
+    pub(crate) fn for_import_thread(hub: Arc<Hub>) -> Self {
         let number = hub.stats.workers.len() + 1;
         let stats = Arc::clone(&hub.stats.import_thread);
         Self::build(hub, number, stats)
@@ -230,7 +230,7 @@ impl WorkerState {
     }
 
     /// Time in ms after which a command that still runs must call [`Self::release_clients`].
-    pub fn client_hold_max_ms(&self) -> u64 {
+    pub(crate) fn client_hold_max_ms(&self) -> u64 {
         match self.config().busy_reply_threshold {
             0 => CLIENT_HOLD_MAX_MS,
             threshold_ms => threshold_ms.min(CLIENT_HOLD_MAX_MS),
@@ -238,7 +238,7 @@ impl WorkerState {
     }
 
     /// Adds to [`Self::released_shards`].
-    pub fn note_released(&mut self, shards: ShardSet) {
+    pub(crate) fn note_released(&mut self, shards: ShardSet) {
         if !shards.is_empty() {
             *self.released_shards.get_or_insert_default() |= shards;
         }
@@ -246,7 +246,7 @@ impl WorkerState {
 
     /// Hands the clients that wait for this thread to others. The running command continues.
     #[cold]
-    pub fn release_clients(&mut self) {
+    pub(crate) fn release_clients(&mut self) {
         let release = self.client_release.clone();
         if let Some(stats) = release.and_then(|release| release()) {
             self.stats = stats;
@@ -278,12 +278,12 @@ pub struct Cx<'a> {
 impl Cx<'_> {
     /// Returns whether this connection sees a cluster. Clients of the gateway see a single server, also when
     /// another node runs their transaction or script.
-    pub fn shows_cluster(&self) -> bool {
+    pub(crate) fn shows_cluster(&self) -> bool {
         self.hub.cluster.is_enabled() && !self.session.serves_gateway()
     }
 
     /// Returns whether the client uses the cluster protocol, and so sees database 0 only.
-    pub fn is_cluster_client(&self) -> bool {
+    pub(crate) fn is_cluster_client(&self) -> bool {
         let session = &self.session;
         let knows_databases = session.is_internal() || session.client.has(flag::KNOWS_DATABASES);
         self.shows_cluster() && !knows_databases

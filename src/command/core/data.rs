@@ -30,11 +30,11 @@ const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
 /// Bits of `Data::read_mode`. They share a byte, so that an ordinary read checks them all at once.
 mod read_mode {
     /// CLIENT NO-TOUCH: reads do not update the access time.
-    pub const NO_TOUCH: u8 = 1;
+    pub(crate) const NO_TOUCH: u8 = 1;
     /// The command is a sample for the statistics of prefixes.
-    pub const SAMPLED: u8 = 2;
+    pub(crate) const SAMPLED: u8 = 2;
     /// An earlier run of the request has counted its reads.
-    pub const COUNTED: u8 = 4;
+    pub(crate) const COUNTED: u8 = 4;
 }
 
 /// A command's view of the data: the session's database in the locked shards.
@@ -107,19 +107,19 @@ impl<'a> Data<'a> {
 
     /// The prefix rule of a key in the session's database.
     #[inline]
-    pub fn rule(&self, key: &[u8]) -> Option<&'a Rule> {
+    pub(crate) fn rule(&self, key: &[u8]) -> Option<&'a Rule> {
         self.rules?.find(self.db, key)
     }
 
     /// Makes expired keys and hash fields count as present.
-    pub fn ignore_expiry(&mut self) {
+    pub(crate) fn ignore_expiry(&mut self) {
         // This time lies in 1970, and has the same access clock as the present.
         self.now_ms %= ACCESS_CLOCK_PERIOD_MS;
     }
 
     /// Returns the session's database in the key's shard, if the shard is locked and the database exists.
     #[inline(always)]
-    pub fn existing_db(&self, key: &Key<'_>) -> Option<&Db> {
+    pub(crate) fn existing_db(&self, key: &Key<'_>) -> Option<&Db> {
         self.locked_part(key.shard)
     }
 
@@ -131,7 +131,7 @@ impl<'a> Data<'a> {
 
     /// Locks the shard of a command's only key, which `target` describes. A script may lock more shards later.
     #[inline(always)]
-    pub fn lock_key(&mut self, bytes: &'a [u8], target: &'a PrefetchTarget) {
+    pub(crate) fn lock_key(&mut self, bytes: &'a [u8], target: &'a PrefetchTarget) {
         self.hold_key(ShardLock::Exclusive(self.keyspace.lock(target.shard())), bytes, target);
     }
 
@@ -143,21 +143,21 @@ impl<'a> Data<'a> {
     }
 
     /// Locks some shards exclusively, in ascending order.
-    pub fn lock_shards(&mut self, shards: ShardSet) {
+    pub(crate) fn lock_shards(&mut self, shards: ShardSet) {
         self.locked.lock(self.keyspace, shards, ShardSet::EMPTY);
     }
 
-    pub fn locked_shards(&self) -> ShardSet {
+    pub(crate) fn locked_shards(&self) -> ShardSet {
         self.locked.shards()
     }
 
     /// Whether any shard is locked.
     #[inline]
-    pub fn has_locks(&self) -> bool {
+    pub(crate) fn has_locks(&self) -> bool {
         !self.locked.is_empty()
     }
 
-    pub fn reserved_shards(&self) -> ShardSet {
+    pub(crate) fn reserved_shards(&self) -> ShardSet {
         self.reserved_shards
     }
 
@@ -192,7 +192,7 @@ impl<'a> Data<'a> {
     }
 
     /// Moves the changed keys that clients wait for to `into`: shard by shard, each in the order of change.
-    pub fn take_ready_keys(&mut self, into: &mut VecDeque<BlockedKey>) {
+    pub(crate) fn take_ready_keys(&mut self, into: &mut VecDeque<BlockedKey>) {
         self.for_each_locked(|_, shard| shard.take_ready_keys(into));
     }
 
@@ -205,12 +205,12 @@ impl<'a> Data<'a> {
     }
 
     #[inline(always)]
-    pub fn unlock(&mut self) {
+    pub(crate) fn unlock(&mut self) {
         self.locked.release();
     }
 
     /// Returns the shard of a slot, if there is one.
-    pub fn shards_of(&self, slot: Option<Slot>) -> ShardSet {
+    pub(crate) fn shards_of(&self, slot: Option<Slot>) -> ShardSet {
         self.keyspace.shard_map().shards_of(slot.into_iter())
     }
 
@@ -222,7 +222,7 @@ impl<'a> Data<'a> {
 
     /// Returns the hash of the command's only key; `None` for other commands, and in a transaction or script.
     #[inline]
-    pub fn only_hash(&self) -> Option<u64> {
+    pub(crate) fn only_hash(&self) -> Option<u64> {
         self.hashed_key.filter(|_| !self.keeps_locks).map(|(_, target)| target.hash())
     }
 
@@ -237,7 +237,7 @@ impl<'a> Data<'a> {
 
     /// As [`Data::key`], for the key at this position among those of a command with several.
     #[inline(always)]
-    pub fn nth_key<'k>(&self, position: usize, bytes: &'k [u8]) -> Key<'k> {
+    pub(crate) fn nth_key<'k>(&self, position: usize, bytes: &'k [u8]) -> Key<'k> {
         match self.hashed_keys.get(position) {
             Some(target) if target.is_for(self.db, bytes) => target.key(bytes),
             _ => self.other_key(bytes),
@@ -268,13 +268,13 @@ impl<'a> Data<'a> {
     /// # Panics
     /// As [`Data::db`].
     #[inline(always)]
-    pub fn db_by_number(&mut self, key: &Key<'_>, number: usize) -> &mut Db {
+    pub(crate) fn db_by_number(&mut self, key: &Key<'_>, number: usize) -> &mut Db {
         self.guard(key.shard).expect(UNDECLARED_KEY).db(number)
     }
 
     /// As [`Data::db`], for reading. A shared lock suffices.
     #[inline(always)]
-    pub fn read_db(&mut self, key: &Key<'_>) -> &Db {
+    pub(crate) fn read_db(&mut self, key: &Key<'_>) -> &Db {
         let number = self.db;
         match self.locked.get_mut(key.shard).expect(UNDECLARED_KEY) {
             ShardLock::Exclusive(guard) => guard.db(number),
@@ -300,7 +300,7 @@ impl<'a> Data<'a> {
     }
 
     /// As [`Data::get`], and counts an access also after CLIENT NO-TOUCH.
-    pub fn get_touching(&mut self, key: &Key<'_>) -> Option<Found> {
+    pub(crate) fn get_touching(&mut self, key: &Key<'_>) -> Option<Found> {
         let mode = self.read_mode;
         self.read_mode &= !read_mode::NO_TOUCH;
         let found = self.get(key);
@@ -378,7 +378,7 @@ impl<'a> Data<'a> {
 
     /// Finds a key to read its metadata. Counts a hit or miss, but no access.
     #[inline]
-    pub fn get_untouched(&mut self, key: &Key<'_>) -> Option<Found> {
+    pub(crate) fn get_untouched(&mut self, key: &Key<'_>) -> Option<Found> {
         let found = self.find(key);
         self.count_read(key, found, false);
         found
@@ -387,7 +387,7 @@ impl<'a> Data<'a> {
     /// Counts a hit or a miss: for INFO, the key's rule, its sampled prefix and the simulations. `counts_access` says
     /// whether the read protects the entry from eviction.
     #[inline(always)]
-    pub fn count_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
+    pub(crate) fn count_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
         if self.read_mode & read_mode::COUNTED != 0 {
             return;
         }
@@ -439,7 +439,7 @@ impl<'a> Data<'a> {
 
     /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is outdated from now on.
     #[inline(always)]
-    pub fn find_for_update(&mut self, key: &Key<'_>) -> Option<Found> {
+    pub(crate) fn find_for_update(&mut self, key: &Key<'_>) -> Option<Found> {
         let now_ms = self.now_ms;
         let keeps_expired = self.keeps_expired;
         let db = self.db(key);
@@ -455,7 +455,7 @@ impl<'a> Data<'a> {
 
     /// As [`Data::find_for_update`], to change the key's expiration. This resets its idle time, as in Redis. It does not
     /// protect the key from eviction, because many clients send EXPIRE after each write.
-    pub fn find_for_expiry(&mut self, key: &Key<'_>) -> Option<Found> {
+    pub(crate) fn find_for_expiry(&mut self, key: &Key<'_>) -> Option<Found> {
         let found = self.find_for_update(key)?;
         if self.read_mode & read_mode::NO_TOUCH == 0 {
             let now_ms = self.now_ms;
@@ -474,7 +474,7 @@ impl<'a> Data<'a> {
     }
 
     /// Returns the numbers of expired and evicted entries since the start.
-    pub fn removal_stats(&mut self) -> RemovalStats {
+    pub(crate) fn removal_stats(&mut self) -> RemovalStats {
         let mut sum = RemovalStats::default();
         self.for_each_shard(|_, shard| sum = sum + shard.removals());
         sum
@@ -482,7 +482,7 @@ impl<'a> Data<'a> {
 
     /// Visits the parts of the session's database that exist, with the numbers of their shards. It locks them as
     /// [`Data::for_each_shard`] does.
-    pub fn for_each_part(&mut self, mut visit: impl FnMut(usize, &mut Db)) {
+    pub(crate) fn for_each_part(&mut self, mut visit: impl FnMut(usize, &mut Db)) {
         let db = self.db;
         for number in self.shard_map().database_shards() {
             self.with_shard(number, |shard| shard.existing_db_mut(db).map(|part| visit(number, part)));
@@ -490,14 +490,14 @@ impl<'a> Data<'a> {
     }
 
     /// Visits the shards of all databases in ascending order. Each shard that is not locked yet is locked during its visit.
-    pub fn for_each_shard(&mut self, mut visit: impl FnMut(usize, &mut Shard)) {
+    pub(crate) fn for_each_shard(&mut self, mut visit: impl FnMut(usize, &mut Shard)) {
         for number in 0..self.keyspace.shards() {
             self.with_shard(number, |shard| visit(number, shard));
         }
     }
 
     /// Visits one shard, which is locked during the visit unless it is already.
-    pub fn with_shard<R>(&mut self, number: usize, visit: impl FnOnce(&mut Shard) -> R) -> R {
+    pub(crate) fn with_shard<R>(&mut self, number: usize, visit: impl FnOnce(&mut Shard) -> R) -> R {
         match self.guard(number) {
             Some(guard) => visit(guard),
             None => {

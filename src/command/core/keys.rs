@@ -33,7 +33,7 @@ pub fn for_each_key(
 ///
 /// # Errors
 /// As for [`for_each_key`].
-pub fn for_each_routing_arg(
+pub(crate) fn for_each_routing_arg(
     spec: &Spec,
     args: Args<'_>,
     mut key: impl FnMut(usize, KeyFlags),

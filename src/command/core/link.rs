@@ -51,7 +51,7 @@ pub struct ClockReadings {
 impl ClockReadings {
     /// The time by which the destination's clock, which now shows `now_ms`, is ahead (R10). It includes the transmission
     /// time. It is 0 if the readings show no difference, so that equal clocks keep all times exactly.
-    pub fn offset_ms(self, now_ms: u64) -> i64 {
+    pub(crate) fn offset_ms(self, now_ms: u64) -> i64 {
         if (self.destination_ms..=now_ms).contains(&self.source_ms) {
             return 0;
         }
@@ -194,12 +194,12 @@ pub struct LinkSession {
 
 impl LinkSession {
     /// Records a refused request.
-    pub fn record_refusal(&mut self, slot: Slot) {
+    pub(crate) fn record_refusal(&mut self, slot: Slot) {
         self.refused_slots.get_or_insert_default().insert(slot);
     }
 
     /// Records a request refused because of a script, and returns its error. `slot` is `None` if it is unknown.
-    pub fn record_busy(&mut self, slot: Option<Slot>) -> Error {
+    pub(crate) fn record_busy(&mut self, slot: Option<Slot>) -> Error {
         if let Some(slot) = slot {
             self.record_refusal(slot);
         }
@@ -209,13 +209,13 @@ impl LinkSession {
 
     /// Returns the error for a request to a slot with an earlier refused request.
     #[inline]
-    pub fn ordering_error(&self, slot: Slot) -> Option<Error> {
+    pub(crate) fn ordering_error(&self, slot: Slot) -> Option<Error> {
         let is_refused = self.refused_slots.as_ref().is_some_and(|slots| slots.contains(slot));
         is_refused.then_some(if self.is_busy { Error::SlotBusy } else { Error::SlotNotServed })
     }
 
     /// Forgets the refusals, because the gateway has read them.
-    pub fn clear_refusals(&mut self) {
+    pub(crate) fn clear_refusals(&mut self) {
         self.refused_slots = None;
         self.is_busy = false;
     }

@@ -17,7 +17,7 @@ thread_local! {
 
 /// The lock of one shard.
 #[derive(Debug)]
-pub enum ShardLock<'a> {
+pub(crate) enum ShardLock<'a> {
     Exclusive(ShardGuard<'a>),
     /// The command reads only [hot keys](crate::dispatch::locks::hot_reads) there.
     Shared(SharedGuard<'a>),
@@ -34,7 +34,7 @@ impl ShardLock<'_> {
 
     /// The shard, for reading.
     #[inline(always)]
-    pub fn shard(&self) -> &Shard {
+    pub(crate) fn shard(&self) -> &Shard {
         match self {
             Self::Exclusive(guard) => guard,
             Self::Shared(guard) => guard,
@@ -44,7 +44,7 @@ impl ShardLock<'_> {
 
 /// The locks of a command: that of its only key, or a list.
 #[derive(Debug, Default)]
-pub struct LockedShards<'a> {
+pub(crate) struct LockedShards<'a> {
     only: Option<ShardLock<'a>>,
     /// In the ascending order of their shards, which is also the order of locking. So two commands cannot deadlock.
     list: Vec<ShardLock<'a>>,
@@ -55,13 +55,13 @@ pub struct LockedShards<'a> {
 impl<'a> LockedShards<'a> {
     /// Takes over the lock of a command that holds none yet.
     #[inline(always)]
-    pub fn hold(&mut self, lock: ShardLock<'a>) {
+    pub(crate) fn hold(&mut self, lock: ShardLock<'a>) {
         debug_assert!(self.is_empty());
         self.only = Some(lock);
     }
 
     /// Locks some shards, after the release of all present locks. Those that are also in `shared` get a shared lock.
-    pub fn lock(&mut self, keyspace: &'a Keyspace, shards: ShardSet, shared: ShardSet) {
+    pub(crate) fn lock(&mut self, keyspace: &'a Keyspace, shards: ShardSet, shared: ShardSet) {
         self.release();
         if shards.is_empty() {
             return;
@@ -79,7 +79,7 @@ impl<'a> LockedShards<'a> {
 
     /// Releases all locks.
     #[inline(always)]
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.only = None;
         if !self.list.is_empty() {
             self.release_list();
@@ -94,17 +94,17 @@ impl<'a> LockedShards<'a> {
     }
 
     #[inline(always)]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.only.is_none() && self.list.is_empty()
     }
 
     /// The locked shards.
-    pub fn shards(&self) -> ShardSet {
+    pub(crate) fn shards(&self) -> ShardSet {
         self.only.iter().chain(&self.list).map(ShardLock::number).collect()
     }
 
     /// Adds the guard of another shard, which was locked without waiting.
-    pub fn insert(&mut self, guard: ShardGuard<'a>) {
+    pub(crate) fn insert(&mut self, guard: ShardGuard<'a>) {
         if self.list.is_empty() {
             self.list = SPARE_LIST.take();
             self.list.extend(self.only.take());
@@ -115,7 +115,7 @@ impl<'a> LockedShards<'a> {
 
     /// The lock of a shard, if it is held.
     #[inline(always)]
-    pub fn get(&self, shard: usize) -> Option<&ShardLock<'a>> {
+    pub(crate) fn get(&self, shard: usize) -> Option<&ShardLock<'a>> {
         match &self.only {
             Some(lock) => (lock.number() == shard).then_some(lock),
             None => self.list.get(self.position(shard)),
@@ -124,7 +124,7 @@ impl<'a> LockedShards<'a> {
 
     /// As [`Self::get`], for changes.
     #[inline(always)]
-    pub fn get_mut(&mut self, shard: usize) -> Option<&mut ShardLock<'a>> {
+    pub(crate) fn get_mut(&mut self, shard: usize) -> Option<&mut ShardLock<'a>> {
         if self.only.is_some() {
             return self.only.as_mut().filter(|lock| lock.number() == shard);
         }
@@ -133,7 +133,7 @@ impl<'a> LockedShards<'a> {
     }
 
     /// The guards of the exclusively locked shards, which are the only ones that the command can have changed.
-    pub fn exclusive(&mut self) -> impl Iterator<Item = &mut ShardGuard<'a>> {
+    pub(crate) fn exclusive(&mut self) -> impl Iterator<Item = &mut ShardGuard<'a>> {
         self.only.iter_mut().chain(&mut self.list).filter_map(|lock| match lock {
             ShardLock::Exclusive(guard) => Some(guard),
             ShardLock::Shared(_) => None,

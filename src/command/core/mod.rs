@@ -13,15 +13,15 @@
 //! - `link`: the protocol on a link from a node's gateway, and the state of that link.
 //! - `client_line`: the text that describes a client.
 
-pub mod client_line;
+pub(crate) mod client_line;
 pub mod context;
 pub mod cover;
-pub mod data;
-pub mod hot_keys;
+pub(crate) mod data;
+pub(crate) mod hot_keys;
 pub mod keys;
 pub mod link;
-pub mod locked_shards;
-pub mod options;
+pub(crate) mod locked_shards;
+pub(crate) mod options;
 pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;

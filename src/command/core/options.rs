@@ -11,13 +11,13 @@ const NAME_BYTES_MAX: usize = 16;
 
 /// The words of a request that are not read yet.
 #[derive(Clone, Copy, Debug)]
-pub struct Options<'a> {
+pub(crate) struct Options<'a> {
     rest: Args<'a>,
 }
 
 /// The name of an option in lower case.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct OptionName {
+pub(crate) struct OptionName {
     bytes: [u8; NAME_BYTES_MAX],
     length: usize,
 }
@@ -25,20 +25,20 @@ pub struct OptionName {
 impl OptionName {
     /// The name, for a `match`. It is empty if the word is longer than any option.
     #[inline]
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 }
 
 impl<'a> Options<'a> {
     #[inline]
-    pub fn new(words: Args<'a>) -> Self {
+    pub(crate) fn new(words: Args<'a>) -> Self {
         Self { rest: words }
     }
 
     /// Reads the name of the next option; `None` after the last word.
     #[inline]
-    pub fn next_name(&mut self) -> Option<OptionName> {
+    pub(crate) fn next_name(&mut self) -> Option<OptionName> {
         let word = self.next_word()?;
         let mut name = OptionName::default();
         if word.len() <= NAME_BYTES_MAX {
@@ -55,7 +55,7 @@ impl<'a> Options<'a> {
     /// # Errors
     /// A syntax error if the words have ended.
     #[inline]
-    pub fn value(&mut self) -> Result<&'a [u8], Error> {
+    pub(crate) fn value(&mut self) -> Result<&'a [u8], Error> {
         let Some(word) = self.next_word() else { return Err(Error::Syntax) };
         Ok(word)
     }
@@ -64,7 +64,7 @@ impl<'a> Options<'a> {
     ///
     /// # Errors
     /// As for [`Self::value`], or the word is no integer.
-    pub fn integer(&mut self) -> Result<i64, Error> {
+    pub(crate) fn integer(&mut self) -> Result<i64, Error> {
         parse_i64(self.value()?).ok_or(Error::NotAnInteger)
     }
 
@@ -72,7 +72,7 @@ impl<'a> Options<'a> {
     ///
     /// # Errors
     /// A syntax error if fewer words are left.
-    pub fn values(&mut self, count: usize) -> Result<Args<'a>, Error> {
+    pub(crate) fn values(&mut self, count: usize) -> Result<Args<'a>, Error> {
         if self.rest.len() < count {
             return Err(Error::Syntax);
         }

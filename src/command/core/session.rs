@@ -86,7 +86,7 @@ pub struct CachingState {
 
 impl CachingState {
     /// Returns whether tracking remembers the keys of the current command.
-    pub fn applies(&self) -> bool {
+    pub(crate) fn applies(&self) -> bool {
         match self.mode {
             CachingMode::All => true,
             CachingMode::OptIn => self.has_override,
@@ -283,7 +283,7 @@ impl Session {
     }
 
     /// Forgets the proposal or the purge of a request that has failed, so that no later request takes its outcome.
-    pub fn abandon_request(&mut self) {
+    pub(crate) fn abandon_request(&mut self) {
         self.login.proposal = None;
         self.purge = None;
     }
@@ -308,7 +308,7 @@ impl Session {
     }
 
     /// The connection of the client that has sent the current request. On a link, it is one of the gateway's.
-    pub fn connection_id(&self) -> ConnectionId {
+    pub(crate) fn connection_id(&self) -> ConnectionId {
         let local = self.client.id;
         ConnectionId {
             local,
@@ -337,7 +337,7 @@ impl Session {
 
     /// Returns whether the server itself sends the requests.
     #[inline]
-    pub fn is_internal(&self) -> bool {
+    pub(crate) fn is_internal(&self) -> bool {
         matches!(self.origin, Origin::Internal)
     }
 
@@ -349,7 +349,7 @@ impl Session {
 
     /// See [`GatewaySession::pending_remote_view`]; 0 for other origins.
     #[inline]
-    pub fn pending_remote_view(&self) -> u64 {
+    pub(crate) fn pending_remote_view(&self) -> u64 {
         if let Origin::Gateway(gateway) = &self.origin { gateway.pending_remote_view } else { 0 }
     }
 
@@ -361,12 +361,13 @@ impl Session {
 
     /// Returns whether only commands for subscribers are allowed. RESP2 clients cannot tell other replies
     /// from messages.
-    pub fn subscriber_only(&self) -> bool {
+    #[inline]
+    pub(crate) fn subscriber_only(&self) -> bool {
         self.client.has(flag::PUBSUB) && self.client.protocol.load(Ordering::Relaxed) != 3
     }
 
     /// Returns whether a watched key has changed.
-    pub fn watch_broken(&self) -> bool {
+    pub(crate) fn watch_broken(&self) -> bool {
         self.watch_flag.load(Ordering::Relaxed)
     }
 }

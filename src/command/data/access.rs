@@ -21,7 +21,7 @@ pub(super) const KEY: KeySpec = KeySpec::at(1);
 
 /// Whether an edit creates a missing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CreateMissing {
+pub(crate) enum CreateMissing {
     Yes,
     No,
 }
@@ -36,7 +36,7 @@ pub(super) fn edit_error(error: EditError) -> Error {
 
 impl Cx<'_> {
     /// Deletes a key if it exists, counts the change and records `del`. Stops its fills in any case.
-    pub fn delete_key(&mut self, key: &Key<'_>) {
+    pub(crate) fn delete_key(&mut self, key: &Key<'_>) {
         self.record_deletion(key);
         if let Some(found) = self.data.find_for_update(key) {
             self.data.db(key).remove(key.hashed, found);
@@ -51,7 +51,7 @@ impl Cx<'_> {
     ///
     /// # Errors
     /// `OOM` if the store has no room for the result.
-    pub fn store_result(
+    pub(crate) fn store_result(
         &mut self,
         key: &Key<'_>,
         result: Option<Value>,
@@ -80,7 +80,7 @@ impl Cx<'_> {
     /// # Errors
     /// `WRONGTYPE`, or `OOM` if the store has no room for another entry. An error changes nothing.
     #[inline]
-    pub fn edit<T: Typed, R>(
+    pub(crate) fn edit<T: Typed, R>(
         &mut self,
         key: &Key<'_>,
         create: CreateMissing,
@@ -102,7 +102,7 @@ impl Data<'_> {
     /// # Errors
     /// As for [`Cx::edit`]. The caller must then truncate the reply.
     #[inline]
-    pub fn edit<T: Typed, R>(
+    pub(crate) fn edit<T: Typed, R>(
         &mut self,
         key: &Key<'_>,
         create: CreateMissing,
@@ -123,7 +123,7 @@ impl Data<'_> {
     /// # Errors
     /// `WRONGTYPE` if the value has another type.
     #[inline]
-    pub fn get_value<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
+    pub(crate) fn get_value<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
         let Some(found) = self.get(key) else { return Ok(None) };
         T::of_ref(self.read_db(key).value(found)).map(Some).ok_or(Error::WrongType)
     }
@@ -132,7 +132,7 @@ impl Data<'_> {
     ///
     /// # Errors
     /// `WRONGTYPE` if the value has another type.
-    pub fn peek_value<T: Typed>(&self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
+    pub(crate) fn peek_value<T: Typed>(&self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
         let Some(db) = self.existing_db(key) else { return Ok(None) };
         let Some(found) = db.peek_live(key, self.now_ms()) else { return Ok(None) };
         T::of_ref(db.value(found)).map(Some).ok_or(Error::WrongType)
@@ -146,7 +146,7 @@ impl Data<'_> {
 
     /// Records a keyspace event in a given database.
     #[inline]
-    pub fn notify_in(&mut self, db: usize, class: EventClass, event: &'static str, key: &[u8]) {
+    pub(crate) fn notify_in(&mut self, db: usize, class: EventClass, event: &'static str, key: &[u8]) {
         if self.event_classes & class as u32 != 0 {
             self.events.push(KeyspaceEvent { class, name: event, db, key: key.into() });
         }

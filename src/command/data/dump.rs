@@ -28,7 +28,7 @@ use larder_store::key::Key;
 use larder_store::value::Value;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("dump", dump_value)
         .arity(2)
         .flags(READONLY)

@@ -29,7 +29,7 @@ const ELEMENT_MIN_BYTES: usize = 6;
 
 /// Writes an element as a bulk string.
 #[inline]
-pub fn write_element(reply: &mut Reply, element: Element<'_>) {
+pub(crate) fn write_element(reply: &mut Reply, element: Element<'_>) {
     match element {
         Element::Bytes(bytes) => reply.bulk(bytes),
         Element::Int(value) => reply.bulk_integer(value),
@@ -42,7 +42,7 @@ pub fn write_element(reply: &mut Reply, element: Element<'_>) {
 ///
 /// # Errors
 /// The text is not a number of 64 bits, or a negative one.
-pub fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
+pub(crate) fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     let spaces = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
     let (is_negative, digits) = match &text[spaces..] {
@@ -66,7 +66,7 @@ fn cursor_tag() -> u64 {
 ///
 /// # Errors
 /// The cursor is invalid. A replica redirects the cursor of another process to the primary.
-pub fn scan_position(cx: &mut Cx<'_>, text: &[u8]) -> Result<u64, Error> {
+pub(crate) fn scan_position(cx: &mut Cx<'_>, text: &[u8]) -> Result<u64, Error> {
     let cursor = parse_scan_cursor(text)?;
     if cursor == 0 || cursor >> CURSOR_BITS == cursor_tag() {
         return Ok(cursor % (1 << CURSOR_BITS));
@@ -84,7 +84,7 @@ pub fn scan_position(cx: &mut Cx<'_>, text: &[u8]) -> Result<u64, Error> {
 
 /// Options of HSCAN, SSCAN and ZSCAN, which are parsed only if the key exists.
 #[derive(Clone, Copy, Debug)]
-pub struct ScanOptions<'a> {
+pub(crate) struct ScanOptions<'a> {
     /// Approximate number of elements to visit.
     pub count: usize,
     /// Omit the values of hash fields, or the scores of members.
@@ -97,7 +97,7 @@ impl<'a> ScanOptions<'a> {
     ///
     /// # Errors
     /// An unknown option, or a count below 1.
-    pub fn parse(words: Args<'a>, scanned: ValueType) -> Result<Self, Error> {
+    pub(crate) fn parse(words: Args<'a>, scanned: ValueType) -> Result<Self, Error> {
         let mut options = Self { count: COUNT_DEFAULT, no_values: false, pattern: None };
         let mut words = Options::new(words);
         while let Some(name) = words.next_name() {
@@ -122,7 +122,7 @@ impl<'a> ScanOptions<'a> {
 
     /// Whether an element matches the pattern of MATCH.
     #[inline]
-    pub fn matches(&self, element: Element<'_>) -> bool {
+    pub(crate) fn matches(&self, element: Element<'_>) -> bool {
         self.pattern.is_none_or(|pattern| element.with_bytes(|text| glob::matches(pattern, text, false)))
     }
 }
@@ -130,7 +130,7 @@ impl<'a> ScanOptions<'a> {
 /// Writes the reply of a scan step.
 ///
 /// `step` writes the elements, and returns the next position and the number of replies that it has written.
-pub fn write_scan(reply: &mut Reply, step: impl FnOnce(&mut Reply) -> (u64, usize)) {
+pub(crate) fn write_scan(reply: &mut Reply, step: impl FnOnce(&mut Reply) -> (u64, usize)) {
     let mark = reply.mark();
     let (position, written) = step(reply);
     let cursor = if position == 0 { 0 } else { cursor_tag() << CURSOR_BITS | position };
@@ -143,7 +143,7 @@ pub fn write_scan(reply: &mut Reply, step: impl FnOnce(&mut Reply) -> (u64, usiz
 
 /// How many random elements a request wants, and whether they may repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RandomCount {
+pub(crate) enum RandomCount {
     /// At most this number of different elements.
     Distinct(usize),
     /// Exactly this number of elements, with repetitions.
@@ -155,7 +155,7 @@ impl RandomCount {
     ///
     /// # Errors
     /// The text is not an integer, or is one that cannot be negated.
-    pub fn parse(text: &[u8]) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, Error> {
         match parse_i64(text).ok_or(Error::NotAnInteger)? {
             i64::MIN => Err(Error::err(format_args!(
                 "value is out of range, value must between {} and {}",
@@ -171,7 +171,7 @@ impl RandomCount {
     ///
     /// # Errors
     /// Twice the count exceeds the maximum length of a reply.
-    pub fn validate_for_pairs(self) -> Result<Self, Error> {
+    pub(crate) fn validate_for_pairs(self) -> Result<Self, Error> {
         let (Self::Distinct(count) | Self::Repeated(count)) = self;
         if count > i64::MAX as usize / 2 { Err(Error::OutOfRange) } else { Ok(self) }
     }
@@ -181,7 +181,7 @@ impl RandomCount {
 ///
 /// # Errors
 /// The reply exceeds its maximum size. It is truncated to `start`.
-pub fn write_repeated(
+pub(crate) fn write_repeated(
     reply: &mut Reply,
     start: OutputMark,
     count: usize,
@@ -205,7 +205,7 @@ pub fn write_repeated(
 ///
 /// # Errors
 /// A key is named more than [`REPEATS_MAX`] times.
-pub fn check_repeats<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Result<(), Error> {
+pub(crate) fn check_repeats<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Result<(), Error> {
     if keys.size_hint().1.is_some_and(|count| count <= REPEATS_MAX) {
         return Ok(());
     }
@@ -221,7 +221,7 @@ pub fn check_repeats<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Result<(), Err
 ///
 /// # Errors
 /// It is longer than [`PATTERN_MAX_BYTES`].
-pub fn checked_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
+pub(crate) fn checked_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
     if pattern.len() > PATTERN_MAX_BYTES {
         return Err(Error::err(format_args!("pattern is longer than {PATTERN_MAX_BYTES} bytes")));
     }

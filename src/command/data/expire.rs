@@ -16,7 +16,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     setter(
         "expire",
         expire,

@@ -17,7 +17,7 @@ use larder_store::key::Key;
 use larder_store::value::Value;
 
 /// Smaller writes reserve no memory. They only check the limit, and the next write evicts what they exceed.
-pub const EVICTION_MIN_BYTES: usize = 4096;
+pub(crate) const EVICTION_MIN_BYTES: usize = 4096;
 /// Estimate for a write beside its arguments.
 const COMMAND_BYTES: usize = 256;
 /// Estimate for each argument of a write to a hash, set or sorted set. Their tables take more for a short element than its request does.
@@ -31,13 +31,13 @@ fn earlier_bytes(cx: &Cx<'_>) -> Option<usize> {
 }
 
 /// The most memory that the result of the running command may take.
-pub fn room_bytes(cx: &Cx<'_>) -> usize {
+pub(crate) fn room_bytes(cx: &Cx<'_>) -> usize {
     cx.hub.keyspace.room_bytes(earlier_bytes(cx).unwrap_or(0), cx.session.in_script)
 }
 
 /// The memory that the elements of a write take beside their own bytes.
 #[inline]
-pub fn element_bytes(command: &Command, args: Args<'_>) -> usize {
+pub(crate) fn element_bytes(command: &Command, args: Args<'_>) -> usize {
     use CommandGroup::{Geo, Hash, Set, SortedSet};
     if matches!(command.spec.group, Hash | Set | SortedSet | Geo) { args.len() * ELEMENT_BYTES } else { 0 }
 }
@@ -46,7 +46,7 @@ pub fn element_bytes(command: &Command, args: Args<'_>) -> usize {
 ///
 /// # Errors
 /// `OOM`, which names the limit.
-pub fn check(cx: &mut Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
+pub(crate) fn check(cx: &mut Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
     check_pinned(cx, db, key, bytes)?;
     take_room(cx, bytes)
 }
@@ -55,7 +55,12 @@ pub fn check(cx: &mut Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(),
 ///
 /// # Errors
 /// `OOM`.
-pub fn check_value(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>, value: &Value) -> Result<(), Error> {
+pub(crate) fn check_value(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    found: Option<Found>,
+    value: &Value,
+) -> Result<(), Error> {
     let replaced_bytes = found.map_or(0, |found| cx.data.db(key).entry_bytes(found));
     let db = cx.session.db;
     check(cx, db, key.bytes, value.heap_bytes().saturating_sub(replaced_bytes))
@@ -65,7 +70,7 @@ pub fn check_value(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>, value: 
 ///
 /// # Errors
 /// `OOM`.
-pub fn check_pinned(cx: &Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
+pub(crate) fn check_pinned(cx: &Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
     if bytes == 0 || cx.hub.keyspace.has_pinned_room(bytes, earlier_bytes(cx)) {
         return Ok(());
     }
@@ -77,7 +82,7 @@ pub fn check_pinned(cx: &Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<
 ///
 /// # Errors
 /// `OOM`, or as [`locks::without_locks`].
-pub fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
+pub(crate) fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
     check_pinned(cx, cx.session.db, key.bytes, bytes)?;
     evict_for(cx, key, bytes)?;
     take_room(cx, bytes)
@@ -87,7 +92,7 @@ pub fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Err
 ///
 /// # Errors
 /// As [`locks::without_locks`].
-pub fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
+pub(crate) fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
     if bytes >= EVICTION_MIN_BYTES && !cx.data.keeps_locks {
         let keyspace = &cx.hub.keyspace;
         // The ceiling decides, also if no key may be evicted.
@@ -97,7 +102,7 @@ pub fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Err
 }
 
 /// The error of a command whose temporary memory would exceed [`room_bytes`].
-pub const NO_ROOM_TO_WORK: Error = Error::Fixed(
+pub(crate) const NO_ROOM_TO_WORK: Error = Error::Fixed(
     "OOM command not allowed when its temporary memory would exceed 'maxmemory' by more than a quarter.",
 );
 
@@ -105,7 +110,7 @@ pub const NO_ROOM_TO_WORK: Error = Error::Fixed(
 ///
 /// # Errors
 /// `OOM`, so that the transaction fails as a whole and not halfway.
-pub fn make_room_for_transaction(cx: &Cx<'_>, bytes: usize) -> Result<(), Error> {
+pub(crate) fn make_room_for_transaction(cx: &Cx<'_>, bytes: usize) -> Result<(), Error> {
     if bytes < EVICTION_MIN_BYTES || cx.session.is_internal() {
         return Ok(());
     }
@@ -130,7 +135,7 @@ fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
 /// # Errors
 /// `OOM`.
 #[inline]
-pub fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn check_queued(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
     let spec = command.spec;
     if cx.session.caching.on && spec.has(READONLY) {
         return check_tracked(cx, args);
@@ -164,7 +169,7 @@ fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Follows a command of a transaction or script, while its shards are locked.
 #[inline]
-pub fn measure_queued(cx: &mut Cx<'_>, command: &Command) {
+pub(crate) fn measure_queued(cx: &mut Cx<'_>, command: &Command) {
     if cx.worker.growth.estimated_bytes > MEASURED_MIN_BYTES && command.spec.has(WRITE) {
         let measured_bytes = cx.worker.growth.measured_bytes.get_or_insert(0);
         cx.data.for_each_locked(|_, shard| *measured_bytes += shard.publish_usage());
@@ -173,7 +178,7 @@ pub fn measure_queued(cx: &mut Cx<'_>, command: &Command) {
 
 /// Ends the count of a request, and evicts for its growth. No shard may be locked.
 #[inline]
-pub fn settle(cx: &mut Cx<'_>) {
+pub(crate) fn settle(cx: &mut Cx<'_>) {
     if cx.worker.growth.estimated_bytes != 0 {
         evict_for_growth(cx);
     }

@@ -21,7 +21,7 @@ use larder_store::key::Key;
 use larder_store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, sparse};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("pfadd", pfadd)
         .arity(-2)
         .flags(WRITE | DENYOOM | FAST)

@@ -23,7 +23,7 @@ use larder_store::db::Found;
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("del", del)
         .arity(-2)
         .flags(WRITE)
@@ -347,7 +347,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Parses a database number of SELECT, COPY or MOVE, which may be out of range.
-pub fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
+pub(crate) fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
     let number = parse_i64(text).ok_or(Error::NotAnInteger)?;
     if i32::try_from(number).is_err() {
         return Err(Error::Fixed("ERR value is out of range, value must between -2147483648 and 2147483647"));
@@ -356,7 +356,7 @@ pub fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
 }
 
 /// Returns the index of the database that a session names with this number, or an error if there is none.
-pub fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
+pub(crate) fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
     match u64::try_from(number) {
         Ok(0) if !session.in_script => Ok(session.default_database(config)),
         Ok(number) if number < config.databases => Ok(number as usize),

@@ -9,20 +9,20 @@
 //! - [`sort`]: SORT for lists, sets and sorted sets
 
 pub mod access;
-pub mod bitmap;
-pub mod dump;
-pub mod elements;
-pub mod expire;
-pub mod geo;
-pub mod growth;
-pub mod hash;
-pub mod hyperloglog;
-pub mod keyspace;
-pub mod list;
-pub mod object;
-pub mod scan;
-pub mod set;
-pub mod sort;
-pub mod stream;
-pub mod string;
-pub mod zset;
+pub(crate) mod bitmap;
+pub(crate) mod dump;
+pub(crate) mod elements;
+pub(crate) mod expire;
+pub(crate) mod geo;
+pub(crate) mod growth;
+pub(crate) mod hash;
+pub(crate) mod hyperloglog;
+pub(crate) mod keyspace;
+pub(crate) mod list;
+pub(crate) mod object;
+pub(crate) mod scan;
+pub(crate) mod set;
+pub(crate) mod sort;
+pub(crate) mod stream;
+pub(crate) mod string;
+pub(crate) mod zset;

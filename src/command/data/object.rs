@@ -17,7 +17,7 @@ use larder_store::db::{Db, Found};
 use larder_store::value::ValueRef;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
     .group(CommandGroup::Generic)
     .since("2.2.3")
     .complexity("Depends on the subcommand.")
@@ -95,7 +95,7 @@ fn reply_number(
 }
 
 /// Returns Redis's name for the encoding of a value.
-pub fn encoding_name(db: &Db, found: Found) -> &'static str {
+pub(crate) fn encoding_name(db: &Db, found: Found) -> &'static str {
     let bytes = match db.value(found) {
         ValueRef::Str(bytes) => bytes,
         other => return other.encoding(),

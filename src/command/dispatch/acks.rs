@@ -33,7 +33,7 @@ use larder_store::shard_set::ShardSet;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
 #[inline]
-pub fn record(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
+pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     if cx.hub.replication.is_active() {
         record_command(cx, command, *args);
     }
@@ -106,7 +106,7 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
 }
 
 /// Notes the writes of all clients until now, so that the reply waits for them. No lock may be held.
-pub fn note_all_writes(hub: &Hub, writes: &mut Option<Box<ReplicatedWrites>>) {
+pub(crate) fn note_all_writes(hub: &Hub, writes: &mut Option<Box<ReplicatedWrites>>) {
     if !hub.replication.is_active() {
         return;
     }
@@ -133,7 +133,7 @@ fn note_all_slots(cx: &mut Cx<'_>) {
 
 /// A command that is about to run, for [`check`].
 #[derive(Clone, Copy)]
-pub struct PlannedCommand<'a> {
+pub(crate) struct PlannedCommand<'a> {
     pub spec: &'a Spec,
     pub args: Args<'a>,
     pub db: usize,
@@ -148,7 +148,7 @@ pub struct PlannedCommand<'a> {
 /// # Errors
 /// As [`check`].
 #[cold]
-pub fn check_request(
+pub(crate) fn check_request(
     worker: &mut WorkerLocal,
     session: &Session,
     command: &Command,
@@ -174,7 +174,7 @@ pub fn check_request(
 /// # Errors
 /// `NOREPLICAS`, or `OOM` if no replica has room.
 #[cold]
-pub fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand<'_>) -> Result<(), Error> {
+pub(crate) fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand<'_>) -> Result<(), Error> {
     let PlannedCommand { spec, args, db, .. } = command;
     // The voters replicate function libraries. Without a lease, the slot table may be outdated.
     if !spec.has(WRITE) || spec.group == CommandGroup::Scripting || !worker.has_lease {

@@ -24,7 +24,7 @@ enum Stage {
 
 /// Logs a command that has run, if the audit log covers it.
 #[inline]
-pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
+pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
     if command.spec.audit != AuditRule::Never {
         write(cx, command, args, if has_failed { Stage::Failed } else { Stage::Ran });
     }
@@ -32,7 +32,7 @@ pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bo
 
 /// Logs a command that waits for its purge or proposal, once. These take effect also if the client leaves before the reply.
 #[cold]
-pub fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
+pub(crate) fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
     let of_purge = cx.session.purge.as_mut().map(|purge| &mut purge.is_audited);
     let of_proposal = cx.session.login.proposal.as_mut().map(|proposal| &mut proposal.is_audited);
     let command = cx.command;

@@ -23,7 +23,7 @@ use larder_resp::error::Error;
 /// # Errors
 /// The command is rejected, must be retried, or runs on another node.
 #[inline(always)]
-pub fn check(
+pub(crate) fn check(
     worker: &mut WorkerLocal,
     session: &mut Session,
     command: &'static Command,
@@ -151,16 +151,22 @@ fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command)
 }
 
 /// Rejects commands of RESP2 subscribers, who cannot tell other replies from messages.
+#[inline(always)]
 fn check_subscriber(session: &Session, command: &Command) -> Result<(), Error> {
     let is_allowed = || command.spec.for_subscribers || command.spec.changes_subscriptions();
     if !session.subscriber_only() || is_allowed() {
         return Ok(());
     }
-    Err(Error::err(format_args!(
+    Err(only_for_subscribers(command))
+}
+
+#[cold]
+fn only_for_subscribers(command: &Command) -> Error {
+    Error::err(format_args!(
         "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed \
          in this context",
         command.full_name
-    )))
+    ))
 }
 
 fn check_transaction(session: &Session, command: &Command) -> Result<(), Error> {

@@ -17,7 +17,7 @@ use larder_resp::args::Args;
 /// Records the keys that a read-only command has read, for a client that tracks keys in default mode.
 ///
 /// The caller must hold the locks of their shards. Scripts do not count, but the commands that they run do.
-pub fn record_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+pub(crate) fn record_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if !cx.session.caching.applies() || command.spec.group == CommandGroup::Scripting {
         return;
     }
@@ -32,7 +32,7 @@ pub fn record_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 }
 
 /// Collects the changes in the locked shards, if any client tracks keys.
-pub fn collect_invalidations(cx: &mut Cx<'_>) {
+pub(crate) fn collect_invalidations(cx: &mut Cx<'_>) {
     let Cx { hub, worker, data, .. } = cx;
     let modified = &mut worker.modified_keys_buffer;
     let invalid = &mut worker.invalidations;
@@ -43,7 +43,7 @@ pub fn collect_invalidations(cx: &mut Cx<'_>) {
 ///
 /// Call it without locks if possible. The client's own invalidations follow its reply, unless replies are off
 /// or `is_answered` is false, which means that the reply comes later.
-pub fn send_invalidations(cx: &mut Cx<'_>, is_answered: bool) {
+pub(crate) fn send_invalidations(cx: &mut Cx<'_>, is_answered: bool) {
     let Cx { hub, worker, session, reply, now_ms, .. } = cx;
     if hub.keyspace.has_modified_keys() {
         hub.tracking.collect_pending(&hub.keyspace, &mut worker.invalidations);

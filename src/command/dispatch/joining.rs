@@ -29,7 +29,7 @@ const NOT_JOINED: Error = Error::Fixed(
 /// # Errors
 /// The command must be retried, or has waited too long and gets CLUSTERDOWN.
 #[cold]
-pub fn check(
+pub(crate) fn check(
     worker: &mut WorkerLocal,
     session: &mut Session,
     command: &Command,

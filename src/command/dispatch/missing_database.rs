@@ -17,7 +17,12 @@ use larder_resp::error::Error;
 ///
 /// # Errors
 /// The command is rejected.
-pub fn check(hub: &Hub, session: &mut Session, command: &Command, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn check(
+    hub: &Hub,
+    session: &mut Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
     const LAST: usize = DATABASES_MAX - 1;
     let missing = DATABASES_MAX as u64..hub.config.promised_databases();
     if command.spec.gateway == GatewayRule::Select

@@ -16,18 +16,18 @@
 //! - `audit`: writes administrative commands to the audit log.
 //! - `redact`: hides passwords from MONITOR, SLOWLOG and the audit log.
 
-pub mod acks;
-pub mod audit;
+pub(crate) mod acks;
+pub(crate) mod audit;
 pub mod blocking;
-pub mod checks;
+pub(crate) mod checks;
 pub mod execute;
-pub mod invalidation;
+pub(crate) mod invalidation;
 mod joining;
-pub mod locks;
-pub mod missing_database;
+pub(crate) mod locks;
+pub(crate) mod missing_database;
 pub mod prefetch;
-pub mod redact;
-pub mod restrictions;
+pub(crate) mod redact;
+pub(crate) mod restrictions;
 pub mod route;
 pub mod run;
-pub mod wait;
+pub(crate) mod wait;

@@ -135,7 +135,7 @@ impl Lookahead {
 
     /// The only key of the running command, which is hashed now unless it was prefetched, and the worker's hot keys.
     #[inline(always)]
-    pub fn only_key(
+    pub(crate) fn only_key(
         &mut self,
         keyspace: &Keyspace,
         db: usize,
@@ -155,7 +155,7 @@ impl Lookahead {
 
     /// Begins the keys of a command that may have several.
     #[inline]
-    pub fn begin_command_keys(&mut self) {
+    pub(crate) fn begin_command_keys(&mut self) {
         self.access = Access::SeveralKeys;
         self.command_keys.clear();
         self.has_hot_key = false;
@@ -163,7 +163,7 @@ impl Lookahead {
 
     /// Hashes the next key of the command into `command_keys`, if it fits. Returns the shard of the key.
     #[inline(always)]
-    pub fn add_command_key(&mut self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> usize {
+    pub(crate) fn add_command_key(&mut self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> usize {
         let target = self.hash(keyspace, db, bytes);
         if self.command_keys.len() < COMMAND_KEYS_MAX {
             self.command_keys.push(target);

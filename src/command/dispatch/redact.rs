@@ -7,35 +7,35 @@ use larder_config::param;
 use larder_resp::args::Args;
 
 /// Replaces a secret argument.
-pub const REDACTED: &str = "(redacted)";
+pub(crate) const REDACTED: &str = "(redacted)";
 
 /// Returns whether the argument at `at` is secret.
-pub fn is_secret(spec: &Spec, args: Args<'_>, at: usize) -> bool {
+pub(crate) fn is_secret(spec: &Spec, args: Args<'_>, at: usize) -> bool {
     spec.secret_args.is_some_and(|is_secret| is_secret(args, at))
 }
 
 /// AUTH: username and password.
-pub fn auth(_: Args<'_>, at: usize) -> bool {
+pub(crate) fn auth(_: Args<'_>, at: usize) -> bool {
     at > 0
 }
 
 /// ACL SETUSER: all rules.
-pub fn acl_rules(_: Args<'_>, at: usize) -> bool {
+pub(crate) fn acl_rules(_: Args<'_>, at: usize) -> bool {
     at > 2
 }
 
 /// HELLO: username and password after AUTH.
-pub fn hello(args: Args<'_>, at: usize) -> bool {
+pub(crate) fn hello(args: Args<'_>, at: usize) -> bool {
     is_preceded_by(args, at, b"auth", 1..=2, 2)
 }
 
 /// MIGRATE: the password after AUTH, or username and password after AUTH2.
-pub fn migrate(args: Args<'_>, at: usize) -> bool {
+pub(crate) fn migrate(args: Args<'_>, at: usize) -> bool {
     is_preceded_by(args, at, b"auth", 1..=1, 6) || is_preceded_by(args, at, b"auth2", 1..=2, 6)
 }
 
 /// CONFIG SET: the values of secret parameters, and of unknown ones, which may be misspelled secret ones.
-pub fn config_set(args: Args<'_>, at: usize) -> bool {
+pub(crate) fn config_set(args: Args<'_>, at: usize) -> bool {
     if at < 3 || at.is_multiple_of(2) {
         return false;
     }

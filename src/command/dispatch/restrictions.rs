@@ -23,7 +23,7 @@ const WRITE_DELAY_MAX_MS: u64 = 1_000;
 /// # Errors
 /// LOADING, CLUSTERDOWN or READONLY, or the command must wait for the snapshot.
 #[cold]
-pub fn check(
+pub(crate) fn check(
     worker: &WorkerLocal,
     session: &mut Session,
     command: &Command,
@@ -62,7 +62,7 @@ pub fn check(
 ///
 /// # Errors
 /// READONLY.
-pub fn check_writable(hub: &Hub, spec: &Spec) -> Result<(), Error> {
+pub(crate) fn check_writable(hub: &Hub, spec: &Spec) -> Result<(), Error> {
     if spec.has(WRITE) && hub.persistence.has(Restriction::ReadOnly) { Err(Error::ReadOnly) } else { Ok(()) }
 }
 

@@ -127,7 +127,7 @@ fn covers_cluster(session: &Session, command: &Command) -> bool {
 ///
 /// Transactions run at the primary. So do commands whose client caches the keys.
 #[cold]
-pub fn reads_replica(hub: &Hub, session: &Session, command: &Command, slot: Slot) -> bool {
+pub(crate) fn reads_replica(hub: &Hub, session: &Session, command: &Command, slot: Slot) -> bool {
     session.reads_replicas
         && may_read_copy(command.spec)
         && session.transaction.is_none()
@@ -148,7 +148,7 @@ pub fn may_read_copy(spec: &Spec) -> bool {
 
 /// On a link from another node's gateway, later requests to the slot are rejected until the gateway has read
 /// this error.
-pub fn record_refusal(session: &mut Session, slot: Option<Slot>) {
+pub(crate) fn record_refusal(session: &mut Session, slot: Option<Slot>) {
     if let (Some(link), Some(slot)) = (session.link_mut(), slot) {
         link.record_refusal(slot);
     }
@@ -156,7 +156,12 @@ pub fn record_refusal(session: &mut Session, slot: Option<Slot>) {
 
 /// Returns why a command does not run, given that this node does not serve its slot.
 #[cold]
-pub fn not_served_here(hub: &Hub, worker: &mut WorkerState, session: &mut Session, slot: Slot) -> AdmitError {
+pub(crate) fn not_served_here(
+    hub: &Hub,
+    worker: &mut WorkerState,
+    session: &mut Session,
+    slot: Slot,
+) -> AdmitError {
     let reason = not_served_reason(hub, worker, session, slot);
     if matches!(reason, AdmitError::Rejected(_)) {
         record_refusal(session, Some(slot));
@@ -192,7 +197,7 @@ fn not_served_reason(hub: &Hub, worker: &mut WorkerState, session: &mut Session,
 /// Returns whether a command changes all keys of the node. Such a command waits while [slots change
 /// owners](larder_cluster::routing::SlotRouter::is_ownership_changing).
 #[inline]
-pub fn changes_all_keys(command: &Command) -> bool {
+pub(crate) fn changes_all_keys(command: &Command) -> bool {
     let spec = command.spec;
     // SCRIPT and FUNCTION subcommands change no keys.
     spec.has(WRITE)
@@ -203,14 +208,14 @@ pub fn changes_all_keys(command: &Command) -> bool {
 
 /// Returns whether a command of a transaction or script in database `db` changes all keys of several slots, and so
 /// must wait as for [`changes_all_keys`].
-pub fn changes_all_slots(command: &Command, db: usize) -> bool {
+pub(crate) fn changes_all_slots(command: &Command, db: usize) -> bool {
     changes_all_keys(command) && (db == 0 || !command.spec.whole_database)
 }
 
 /// Retries a command, or rejects it after the longest pause. `execute` resets the start of the pause after
 /// the reply.
 #[cold]
-pub fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitError {
+pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitError {
     let counters = &hub.cluster.counters;
     if session.retrying_since_ms == 0 {
         increment(&counters.commands_paused);
@@ -223,7 +228,7 @@ pub fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitEr
 }
 
 /// The gateway's error for a command on keys of all nodes within a `script` or `transaction`.
-pub fn needs_one_node(command: &Command, within: &str) -> Error {
+pub(crate) fn needs_one_node(command: &Command, within: &str) -> Error {
     let name = command.full_name.to_ascii_uppercase();
     let way_out = if command.spec.whole_database { "use" } else { "use FLUSHDB in" };
     Error::err(format_args!(
@@ -233,7 +238,7 @@ pub fn needs_one_node(command: &Command, within: &str) -> Error {
 }
 
 /// Returns whether an error tells the client to redirect or retry. EXEC returns such errors unchanged.
-pub fn is_redirect(error: &Error) -> bool {
+pub(crate) fn is_redirect(error: &Error) -> bool {
     matches!(
         error,
         Error::CrossSlot
@@ -250,7 +255,7 @@ pub fn is_redirect(error: &Error) -> bool {
 /// Writes the error of a request. A link gets a [`Refusal`] instead, if the error is one. Do not use it for commands
 /// within a transaction or script, which has run in part.
 #[cold]
-pub fn write_error(hub: &Hub, session: &Session, reply: &mut Reply, error: &Error) {
+pub(crate) fn write_error(hub: &Hub, session: &Session, reply: &mut Reply, error: &Error) {
     match session.link().and_then(|_| Refusal::of(hub, error)) {
         Some(refusal) => refusal.write(reply),
         None => reply.error(error),

@@ -151,7 +151,7 @@ fn record_key_stats(stats: &WorkerStats, hits: u64, misses: u64, changed: u64) {
 }
 
 /// Runs a command of a transaction or script, under the locks of the caller.
-pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
+pub(crate) fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     let started_ns = cx.worker.last_end_ns;
     let outer = std::mem::replace(&mut cx.command, command);
     cx.data.db = cx.session.db;
@@ -215,7 +215,7 @@ fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> 
 /// Sends a command to MONITOR clients although its flags exclude it. Scripts use it, so that they appear
 /// before the commands that they call.
 #[inline]
-pub fn feed_monitors_always(cx: &mut Cx<'_>, args: Args<'_>) {
+pub(crate) fn feed_monitors_always(cx: &mut Cx<'_>, args: Args<'_>) {
     if cx.hub.clients.has_monitors() {
         let limit = monitor_limit(cx.worker.config());
         monitor::feed(cx.hub, cx.session, cx.command.spec, args, limit, cx.worker.clock.wall_us());

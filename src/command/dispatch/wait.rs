@@ -16,7 +16,7 @@ use crate::core::pending_wait::{FillWait, PendingWait, TimeoutReply};
 use crate::core::registry::Command;
 use crate::core::session::RunMode;
 use crate::core::spec::rules::TimeoutArg;
-use larder_base::long_double::{self, ParsedDecimal};
+use larder_base::num::long_double::{self, ParsedDecimal};
 use larder_hub::clients::blocked::{WaitKind, Waiter};
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
@@ -26,7 +26,7 @@ use larder_store::value::ValueType;
 const TIMEOUT_MAX_MS: f64 = i64::MAX as f64;
 
 /// A handler's request to block its client.
-pub struct WaitRequest<'a> {
+pub(crate) struct WaitRequest<'a> {
     /// The client waits for any of these keys.
     pub keys: &'a [&'a [u8]],
     /// `None` means no timeout.
@@ -40,7 +40,7 @@ pub struct WaitRequest<'a> {
 ///
 /// # Errors
 /// The timeout is not a number, too large, or negative.
-pub fn parse_timeout(text: &[u8]) -> Result<Option<u64>, Error> {
+pub(crate) fn parse_timeout(text: &[u8]) -> Result<Option<u64>, Error> {
     let seconds = match long_double::parse(text).ok_or(Error::TimeoutNotAFloat)? {
         ParsedDecimal::Finite(seconds) => seconds.to_f64(),
         ParsedDecimal::Infinite if text.first() == Some(&b'-') => f64::NEG_INFINITY,
@@ -62,7 +62,7 @@ pub fn parse_timeout(text: &[u8]) -> Result<Option<u64>, Error> {
 ///
 /// # Errors
 /// The gateway has requests of this client on other nodes. The command is marked for a retry.
-pub fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(), Error> {
+pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(), Error> {
     if cx.data.keeps_locks {
         wait.on_timeout.write(cx.reply);
         return Ok(());
@@ -87,7 +87,7 @@ pub fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(), Error>
 
 /// The way in which a read waits for a fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FillOutcome {
+pub(crate) enum FillOutcome {
     /// The read may not wait, or not any longer. The handler writes its reply.
     Unawaited,
     /// The client is blocked. The handler must return without a reply.
@@ -102,7 +102,7 @@ pub enum FillOutcome {
 ///
 /// # Errors
 /// As [`block_client`].
-pub fn wait_for_fill(
+pub(crate) fn wait_for_fill(
     cx: &mut Cx<'_>,
     keys: &[&[u8]],
     timeout_ms: u64,
@@ -137,7 +137,7 @@ pub fn wait_for_fill(
 
 /// Returns whether the running request has already waited, here or at a gateway.
 #[inline]
-pub fn has_waited(cx: &Cx<'_>) -> bool {
+pub(crate) fn has_waited(cx: &Cx<'_>) -> bool {
     let is_repeated =
         cx.session.link().and_then(|link| link.client).is_some_and(|client| client.is_repeating);
     is_repeated || cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some()
@@ -168,7 +168,7 @@ fn wait_kind(command: &Command) -> WaitKind {
 ///
 /// Lists and sorted sets disappear when empty, so any key counts. Streams can be empty, so only the changed
 /// key counts.
-pub fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
+pub(crate) fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
     let command = cx.command;
     let changed = cx.worker.serving_key.clone();
     let (wanted, keys) = match (wait_kind(command), &changed) {
@@ -188,7 +188,7 @@ pub fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
 }
 
 /// Returns whether a request may block outside MULTI.
-pub fn may_block(command: &Command, args: Args<'_>) -> bool {
+pub(crate) fn may_block(command: &Command, args: Args<'_>) -> bool {
     match command.spec.blocking.map(|rule| rule.timeout) {
         None => false,
         Some(TimeoutArg::First | TimeoutArg::Last) => true,

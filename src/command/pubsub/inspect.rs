@@ -13,7 +13,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
-pub const COMMANDS: &[Spec] = &[Spec::container("pubsub", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("pubsub", SUBCOMMANDS)
     .group(CommandGroup::PubSub)
     .categories_exactly(0)
     .since("2.8.0")

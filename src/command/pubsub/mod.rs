@@ -7,9 +7,9 @@
 //! `hub::pubsub` delivers messages to the clients' outboxes, which the connections' tasks write out.
 //! [`deliver_queued`] writes an outbox earlier where the order matters: before the reply to UNSUBSCRIBE.
 
-pub mod inspect;
-pub mod publish;
-pub mod subscribe;
+pub(crate) mod inspect;
+pub(crate) mod publish;
+pub(crate) mod subscribe;
 
 use std::sync::Arc;
 
@@ -24,14 +24,14 @@ const DEPARTED: Error = Error::Fixed(
 );
 
 /// Ends all subscriptions of a session without a reply.
-pub fn unsubscribe_all(hub: &Hub, session: &mut Session) {
+pub(crate) fn unsubscribe_all(hub: &Hub, session: &mut Session) {
     let client = Arc::clone(&session.client);
     session.subscriptions.unsubscribe_up_to(hub, &client, usize::MAX);
     client.subscribed_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
 }
 
 /// Returns the buffer for push messages, which CLIENT REPLY does not suppress.
-pub fn push_reply<'a>(session: &'a mut Session, reply: &'a mut Reply) -> &'a mut Reply {
+pub(crate) fn push_reply<'a>(session: &'a mut Session, reply: &'a mut Reply) -> &'a mut Reply {
     if session.reply_mode == ReplyMode::On {
         return reply;
     }
@@ -42,7 +42,7 @@ pub fn push_reply<'a>(session: &'a mut Session, reply: &'a mut Reply) -> &'a mut
 }
 
 /// Writes the messages queued for the client, so that they precede the handler's reply.
-pub fn deliver_queued(session: &mut Session, reply: &mut Reply) {
+pub(crate) fn deliver_queued(session: &mut Session, reply: &mut Reply) {
     if session.client.outbox_bytes() == 0 {
         return;
     }

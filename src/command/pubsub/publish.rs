@@ -11,7 +11,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("publish", publish)
         .arity(3)
         .flags(FLAGS)

@@ -19,7 +19,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     row("subscribe", subscribe, -2, "2.0.0")
         .sentinel(SentinelRule::Discovery)
         .channels(ChannelArgs::All)

@@ -28,7 +28,7 @@ use larder_script::engine::{Engine, ReturnValue, RunInput};
 use larder_script::failure::Failure;
 use larder_script::functions::flags::ScriptFlags;
 
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     row(
         "eval",
         eval,
@@ -69,12 +69,12 @@ pub const COMMANDS: &[Spec] = &[
 
 const WRITE_KEYS: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1).flags(RW | ACCESS | UPDATE)];
 /// The keys of a script that may write. Only the script knows how it uses them.
-pub const WRITE_KEYS_NOTED: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1)
+pub(crate) const WRITE_KEYS_NOTED: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1)
     .flags(RW | ACCESS | UPDATE)
     .notes("We cannot tell how the keys will be used so we assume the worst, RW and UPDATE")];
 const READ_KEYS: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1).flags(RO | ACCESS)];
 /// The keys of a read-only script.
-pub const READ_KEYS_NOTED: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1)
+pub(crate) const READ_KEYS_NOTED: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1)
     .flags(RO | ACCESS)
     .notes("We cannot tell how the keys will be used so we assume the worst, RO and ACCESS")];
 
@@ -98,7 +98,7 @@ const FUNCTION_ARGS: &[Arg] = &[
 ];
 
 /// The specs of EVAL, FCALL and their variants.
-pub const fn row(
+pub(crate) const fn row(
     name: &'static str,
     handler: Handler,
     since: &'static str,
@@ -148,7 +148,11 @@ fn evalsha_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 /// # Errors
 /// `numkeys` is not an integer, negative, or larger than the number of arguments.
 #[inline]
-pub fn parse_keys_and_argv(args: Args<'_>, at: usize, bad: Error) -> Result<(Args<'_>, Args<'_>), Error> {
+pub(crate) fn parse_keys_and_argv(
+    args: Args<'_>,
+    at: usize,
+    bad: Error,
+) -> Result<(Args<'_>, Args<'_>), Error> {
     let count = parse_i64(&args[at]).ok_or(bad)?;
     let rest = args.from_index(at + 1);
     if count > rest.len() as i64 {
@@ -167,7 +171,7 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Res
 }
 
 /// Shows MONITOR clients a script that did not start, unless it will be retried. [`ScriptRun::start`] shows the others.
-pub fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>) {
+pub(crate) fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.must_retry {
         run::feed_monitors_always(cx, args);
     }
@@ -192,7 +196,7 @@ fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: boo
 
 /// Calls `run` with the worker's script cache, and reports the cache's memory afterwards. Scripts cannot run
 /// scripts, so the cache is always there to be taken out.
-pub fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut ScriptCache) -> T) -> T {
+pub(crate) fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut ScriptCache) -> T) -> T {
     let mut cache = take_cache(cx.worker);
     let outcome = run(cx, &mut cache);
     cache.report_memory(cx.hub);
@@ -205,7 +209,7 @@ fn take_cache(worker: &mut WorkerState) -> Box<ScriptCache> {
 }
 
 /// Caches a script as EVAL does, without running it.
-pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
+pub(crate) fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
     let mut cache = take_cache(worker);
     // The node that runs an invalid script reports the error.
     drop(cache.by_body(hub, body, worker.config().lua_limit_bytes() as usize, worker.last_end_ns));
@@ -237,7 +241,7 @@ fn run_compiled(
 ///
 /// Locked shards stay locked until the script ends. Changes that the script made to the session (SELECT) are
 /// undone.
-pub fn run_on_engine<'p>(
+pub(crate) fn run_on_engine<'p>(
     cx: &mut Cx<'_>,
     engine: &mut Engine,
     script_run: ScriptRun<'p>,
@@ -302,7 +306,7 @@ fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>, mut err
 ///
 /// # Errors
 /// The flags forbid the script to run now, or the command must be retried.
-pub fn permissions(
+pub(crate) fn permissions(
     cx: &mut Cx<'_>,
     flags: ScriptFlags,
     read_only: bool,

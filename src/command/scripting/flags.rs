@@ -13,7 +13,7 @@ use larder_script::functions::flags::ScriptFlags;
 ///
 /// # Errors
 /// The line is malformed, or names an unknown engine, option or flag.
-pub fn parse_shebang(body: &[u8]) -> Result<(ScriptFlags, usize), Error> {
+pub(crate) fn parse_shebang(body: &[u8]) -> Result<(ScriptFlags, usize), Error> {
     if !body.starts_with(b"#!") {
         return Ok((ScriptFlags::EVAL_COMPAT, 0));
     }
@@ -43,7 +43,7 @@ pub fn parse_shebang(body: &[u8]) -> Result<(ScriptFlags, usize), Error> {
 }
 
 /// Whether a request runs a script or function with the flag `no-writes`.
-pub fn declares_no_writes(hub: &Hub, command: &Command, args: Args<'_>) -> bool {
+pub(crate) fn declares_no_writes(hub: &Hub, command: &Command, args: Args<'_>) -> bool {
     let Some(target) = args.get(1) else { return false };
     let of_body = |body: &[u8]| parse_shebang(body).is_ok_and(|(flags, _)| flags.has(ScriptFlags::NO_WRITES));
     match command.spec.script {

@@ -47,7 +47,7 @@ const FUNCTION_KILLED: &str = "ERR Script killed by user with FUNCTION KILL.";
 
 /// The permissions of one run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ScriptPermissions {
+pub(crate) struct ScriptPermissions {
     /// Refuse commands that write.
     pub read_only: bool,
     /// Run commands that need memory although it is over `maxmemory`.
@@ -61,7 +61,7 @@ pub struct ScriptPermissions {
 }
 
 /// The host of one run.
-pub struct ScriptHost<'h, 'a, 'p> {
+pub(crate) struct ScriptHost<'h, 'a, 'p> {
     /// The context of the EVAL or FCALL.
     pub cx: &'h mut Cx<'a>,
     script_run: ScriptRun<'p>,
@@ -81,7 +81,7 @@ pub struct ScriptHost<'h, 'a, 'p> {
 
 impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     /// A host over the context of EVAL or FCALL. `reply` must be empty; [`Self::finish`] returns it.
-    pub fn new(
+    pub(crate) fn new(
         cx: &'h mut Cx<'a>,
         script_run: ScriptRun<'p>,
         permissions: ScriptPermissions,
@@ -110,7 +110,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     }
 
     /// Ends the run. Returns the reply buffer and the reason for an early stop.
-    pub fn finish(mut self) -> (Box<Reply>, Option<run_control::ScriptStopReason>) {
+    pub(crate) fn finish(mut self) -> (Box<Reply>, Option<run_control::ScriptStopReason>) {
         // A command panicked while the buffers were swapped, and left part of a reply in the script's buffer.
         if self.has_swapped_replies {
             self.swap_replies();
@@ -394,7 +394,7 @@ impl Host for ScriptHost<'_, '_, '_> {
 
 /// Logs a line of `redis.log`. `source` says whether a `script` or a loading `library` wrote it. Line ends are
 /// escaped, so that no text can pass for another log line.
-pub fn log_line(source: &str, level: ScriptLogLevel, message: &[u8]) {
+pub(crate) fn log_line(source: &str, level: ScriptLogLevel, message: &[u8]) {
     let message = String::from_utf8_lossy(message).replace('\r', "\\r").replace('\n', "\\n");
     match level {
         ScriptLogLevel::Debug | ScriptLogLevel::Verbose => debug!("{source}: {message}"),

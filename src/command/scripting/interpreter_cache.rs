@@ -28,7 +28,7 @@ const CACHE_FULL: Error = Error::Fixed(
 const REPORT_STEP_BYTES: i64 = 32 << 10;
 
 /// A script compiled on this worker's interpreter.
-pub struct CompiledScript {
+pub(crate) struct CompiledScript {
     pub script: Arc<Script>,
     /// The script's SHA1 in hexadecimal.
     pub name: Box<str>,
@@ -39,7 +39,7 @@ pub struct CompiledScript {
 
 /// A worker's interpreter for scripts and its compiled scripts.
 #[derive(Default)]
-pub struct ScriptCache {
+pub(crate) struct ScriptCache {
     engine: Option<Engine>,
     version: u64,
     by_body: HashMap<u64, Rc<CompiledScript>, RandomState>,
@@ -56,7 +56,7 @@ impl ScriptCache {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn engine(&mut self, hub: &Hub, limit_bytes: usize) -> Result<&mut Engine, Error> {
+    pub(crate) fn engine(&mut self, hub: &Hub, limit_bytes: usize) -> Result<&mut Engine, Error> {
         let generation = hub.scripting.cache.version();
         let is_usable =
             self.version == generation && self.engine.as_ref().is_some_and(|one| !one.is_tainted());
@@ -81,14 +81,14 @@ impl ScriptCache {
     ///
     /// # Errors
     /// The interpreter lacks the script; each look-up of a script has checked that it does not.
-    pub fn code(&mut self, script: &CompiledScript) -> Result<(&mut Engine, CompiledCode), Error> {
+    pub(crate) fn code(&mut self, script: &CompiledScript) -> Result<(&mut Engine, CompiledCode), Error> {
         let engine = self.engine.as_mut().ok_or(Error::NoScript)?;
         let code = engine.scripts.get(script.number).ok_or(Error::NoScript)?;
         Ok((engine, code))
     }
 
     /// Drops the interpreter and every compiled script.
-    pub fn clear(&mut self, hub: &Hub) {
+    pub(crate) fn clear(&mut self, hub: &Hub) {
         self.by_body.clear();
         self.by_digest.clear();
         self.engine = None;
@@ -99,7 +99,7 @@ impl ScriptCache {
     ///
     /// # Errors
     /// The source does not compile, or its shebang line is invalid.
-    pub fn by_body(
+    pub(crate) fn by_body(
         &mut self,
         hub: &Hub,
         body: &[u8],
@@ -128,7 +128,7 @@ impl ScriptCache {
     ///
     /// # Errors
     /// [`Error::NoScript`] if the node does not know the script.
-    pub fn by_digest(
+    pub(crate) fn by_digest(
         &mut self,
         hub: &Hub,
         digest: &[u8],
@@ -152,7 +152,7 @@ impl ScriptCache {
     ///
     /// # Errors
     /// As [`Self::by_body`], or loaded scripts fill their part of `maxmemory-clients`.
-    pub fn load(
+    pub(crate) fn load(
         &mut self,
         hub: &Hub,
         body: &[u8],
@@ -199,7 +199,7 @@ impl ScriptCache {
     }
 
     /// Reports the interpreter's memory to the hub. Call after every run.
-    pub fn report_memory(&mut self, hub: &Hub) {
+    pub(crate) fn report_memory(&mut self, hub: &Hub) {
         let used_bytes = self.engine.as_ref().map_or(0, Engine::used_bytes);
         if let Some(change) = self.reported_memory.update(used_bytes) {
             hub.scripting.cache.add_interpreter_bytes(change);
@@ -209,13 +209,13 @@ impl ScriptCache {
 
 /// An interpreter's memory as last reported to the hub.
 #[derive(Default)]
-pub struct ReportedMemory {
+pub(crate) struct ReportedMemory {
     bytes: i64,
 }
 
 impl ReportedMemory {
     /// Returns the change that must be reported now. Changes below 32 KiB wait, unless the interpreter is gone.
-    pub fn update(&mut self, used_bytes: usize) -> Option<i64> {
+    pub(crate) fn update(&mut self, used_bytes: usize) -> Option<i64> {
         let change = used_bytes as i64 - self.bytes;
         let must_report = change.abs() >= REPORT_STEP_BYTES || used_bytes == 0 && change != 0;
         if !must_report {
@@ -227,12 +227,12 @@ impl ReportedMemory {
 }
 
 /// Parses a SHA1 in hexadecimal, in either case of letters. Checks only the length: other texts name no script.
-pub fn parse_digest(text: &[u8]) -> Option<ScriptDigest> {
+pub(crate) fn parse_digest(text: &[u8]) -> Option<ScriptDigest> {
     let digest = ScriptDigest::try_from(text).ok()?;
     Some(digest.map(|byte| byte.to_ascii_lowercase()))
 }
 
 /// Converts a failure to an error reply.
-pub fn failure_to_error(failure: Failure) -> Error {
+pub(crate) fn failure_to_error(failure: Failure) -> Error {
     Error::Custom(String::from_utf8_lossy(&failure.line).into_owned())
 }

@@ -9,11 +9,11 @@
 //! - [`flags`]: the shebang line of a script and the flags in it.
 //! - [`interpreter_cache`]: each worker's interpreter and compiled scripts.
 
-pub mod caught_errors;
-pub mod eval;
-pub mod flags;
+pub(crate) mod caught_errors;
+pub(crate) mod eval;
+pub(crate) mod flags;
 pub mod function;
-pub mod host;
-pub mod interpreter_cache;
+pub(crate) mod host;
+pub(crate) mod interpreter_cache;
 pub mod manage;
-pub mod run_control;
+pub(crate) mod run_control;

@@ -61,7 +61,7 @@ const RELEASE_INTERVAL_NS: u64 = 100_000_000;
 
 /// Why a script stops early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScriptStopReason {
+pub(crate) enum ScriptStopReason {
     /// SCRIPT KILL, FUNCTION KILL, or a shutdown.
     Killed,
     /// The script has changed nothing and runs again: later if `Cx::must_retry` is set, on the thread for
@@ -70,7 +70,7 @@ pub enum ScriptStopReason {
 }
 
 /// One run of a script or function.
-pub struct ScriptRun<'a> {
+pub(crate) struct ScriptRun<'a> {
     kind: ScriptKind,
     name: &'a str,
     args: Args<'a>,
@@ -99,7 +99,7 @@ impl<'a> ScriptRun<'a> {
     ///
     /// # Errors
     /// As [`locks::take_turn`].
-    pub fn start<'hub: 'a>(
+    pub(crate) fn start<'hub: 'a>(
         cx: &mut Cx<'hub>,
         kind: ScriptKind,
         name: &'a str,
@@ -146,7 +146,7 @@ impl<'a> ScriptRun<'a> {
     ///
     /// # Errors
     /// The script must stop.
-    pub fn checkpoint(&mut self, cx: &mut Cx<'_>) -> Result<(), ScriptStopReason> {
+    pub(crate) fn checkpoint(&mut self, cx: &mut Cx<'_>) -> Result<(), ScriptStopReason> {
         let elapsed_ns = cx.worker.clock.mono_ns().saturating_sub(self.started_ns);
         let unchecked_ns = elapsed_ns.saturating_sub(*self.checked_ns.get_or_insert(elapsed_ns));
         self.checkpoints += 1;
@@ -185,7 +185,7 @@ impl<'a> ScriptRun<'a> {
     }
 
     /// Locks the reserved shards. Call before each command.
-    pub fn before_command(&self, cx: &mut Cx<'_>) {
+    pub(crate) fn before_command(&self, cx: &mut Cx<'_>) {
         cx.data.relock_reserved();
     }
 
@@ -194,7 +194,7 @@ impl<'a> ScriptRun<'a> {
     ///
     /// # Errors
     /// The script was killed.
-    pub fn mark_write(&mut self) -> Result<(), ScriptStopReason> {
+    pub(crate) fn mark_write(&mut self) -> Result<(), ScriptStopReason> {
         debug_assert!(self.has_turn(), "only the holder of the turn writes");
         if !self.has_written && self.registration.as_ref().is_some_and(|run| !run.mark_write()) {
             return Err(ScriptStopReason::Killed);
@@ -204,7 +204,7 @@ impl<'a> ScriptRun<'a> {
     }
 
     /// Releases the locks again if the shards are reserved. Call after each command.
-    pub fn after_command(&self, cx: &mut Cx<'_>) {
+    pub(crate) fn after_command(&self, cx: &mut Cx<'_>) {
         if !cx.data.reserved_shards().is_empty() {
             locks::unlock(cx);
         }
@@ -214,7 +214,7 @@ impl<'a> ScriptRun<'a> {
     ///
     /// # Errors
     /// The script was killed, or must restart.
-    pub fn lock_undeclared(&mut self, cx: &mut Cx<'_>, shard: usize) -> Result<(), ScriptStopReason> {
+    pub(crate) fn lock_undeclared(&mut self, cx: &mut Cx<'_>, shard: usize) -> Result<(), ScriptStopReason> {
         if cx.data.reserved_shards().is_empty() && cx.data.try_lock_shard(shard) {
             return Ok(());
         }
@@ -242,7 +242,7 @@ impl<'a> ScriptRun<'a> {
     }
 
     /// Whether this node has lost a slot since the script used it. The slot may be back, with changes by others.
-    pub fn has_lost(&self, slot: Slot, router: &SlotRouter) -> bool {
+    pub(crate) fn has_lost(&self, slot: Slot, router: &SlotRouter) -> bool {
         self.released_at.is_some_and(|(view, version)| {
             let epoch = || router.view().table.range_containing(slot.number()).map(|range| range.epoch);
             router.view_version() != view && epoch() > Some(version)
@@ -250,13 +250,13 @@ impl<'a> ScriptRun<'a> {
     }
 
     /// Whether the script can restart: it has changed nothing, and a restart would run nothing else again.
-    pub fn may_restart(&self) -> bool {
+    pub(crate) fn may_restart(&self) -> bool {
         self.is_restartable && !self.has_written
     }
 
     /// Ends the run, its turn and its reservations. The shards are locked until the caller unlocks them, so other
     /// clients see the script's writes as a whole.
-    pub fn finish(self, cx: &mut Cx<'_>) {
+    pub(crate) fn finish(self, cx: &mut Cx<'_>) {
         let Some(run) = self.registration else { return };
         cx.data.relock_reserved();
         let reserved = cx.data.release_reserved();
@@ -303,7 +303,7 @@ fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
 ///
 /// # Errors
 /// No script of this kind runs, or it has written.
-pub fn kill(cx: &mut Cx<'_>, kind: ScriptKind) -> Result<(), Error> {
+pub(crate) fn kill(cx: &mut Cx<'_>, kind: ScriptKind) -> Result<(), Error> {
     let running = &cx.hub.scripting.running;
     let outcome = running.kill(kind);
     // A script is not registered between its stop on a worker and its start on the thread for long scripts.

@@ -46,7 +46,7 @@ pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_app
 }
 
 /// Adds the snapshots that take the place of the append-only file. A cluster node would never load them.
-pub fn replace_append_only(config: &mut Config) {
+pub(crate) fn replace_append_only(config: &mut Config) {
     let point = (APPEND_ONLY_SECONDS, 1);
     if !config.is_clustered() && !config.save.0.contains(&point) {
         config.save.0.push(point);
@@ -66,7 +66,7 @@ fn move_paths_into_dir(config: &mut Config) {
 
 impl AppendOnly {
     /// The warning that says what the server does instead, if the settings ask for the file.
-    pub fn warning(&self, config: &Config) -> Option<String> {
+    pub(crate) fn warning(&self, config: &Config) -> Option<String> {
         let place = self.request.as_ref()?;
         let instead = if config.is_clustered() {
             "a node saves a snapshot when it stops, and replicas protect its keys against a crash".to_owned()

@@ -12,7 +12,7 @@
 pub mod disk;
 pub mod parameters;
 pub mod passwords;
-pub mod rewrite;
+pub(crate) mod rewrite;
 mod version;
 
 use std::path::Path;

@@ -11,7 +11,7 @@ use crate::redis::parameters::{Effect, effect};
 
 /// The new lines of a parameter.
 #[derive(Debug)]
-pub struct Replacement {
+pub(crate) struct Replacement {
     pub param: &'static Param,
     /// One value for each line, in the words of CONFIG SET.
     pub values: Vec<String>,
@@ -21,7 +21,7 @@ pub struct Replacement {
 ///
 /// # Errors
 /// Those of the system. The file is unchanged.
-pub fn rewrite(path: &Path, old: &[u8], replacements: &[Replacement]) -> Result<(), SettingError> {
+pub(crate) fn rewrite(path: &Path, old: &[u8], replacements: &[Replacement]) -> Result<(), SettingError> {
     let mut lines: Vec<Vec<u8>> = old.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
     if let Some(last) = lines.last_mut().filter(|last| !last.ends_with(b"\n")) {
         last.push(b'\n');
@@ -86,7 +86,7 @@ fn quoted(word: &str) -> String {
 
 impl Replacement {
     /// The lines of the parameter `name`, which must exist.
-    pub fn of(name: &str, values: Vec<String>) -> Self {
+    pub(crate) fn of(name: &str, values: Vec<String>) -> Self {
         Self { param: param::find(name).expect("a parameter of Larder"), values }
     }
 }

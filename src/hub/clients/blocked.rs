@@ -258,7 +258,7 @@ impl BlockedClients {
     }
 
     /// Wakes the clients that wait for no key of this node, so that they check their permissions again.
-    pub fn wake_remote(&self) {
+    pub(crate) fn wake_remote(&self) {
         let remote = self.by_client.iter().filter(|waiter| waiter.keys.is_empty());
         for waiter in remote {
             waiter.client.signal(signal::RESUME);

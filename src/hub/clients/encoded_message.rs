@@ -27,7 +27,7 @@ impl<'a> EncodedMessage<'a> {
     }
 
     /// Adds a number as the last element.
-    pub fn with_number(self, number: i64) -> Self {
+    pub(crate) fn with_number(self, number: i64) -> Self {
         Self { number: Some(number), ..self }
     }
 

@@ -48,7 +48,7 @@ impl ClientMemory {
     }
 
     /// Replaces the part of the sum that belongs to no single client.
-    pub fn set_shared_bytes(&self, bytes: usize) {
+    pub(crate) fn set_shared_bytes(&self, bytes: usize) {
         let before = self.shared_bytes.swap(bytes, Ordering::Relaxed);
         self.total_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
@@ -58,6 +58,7 @@ impl ClientMemory {
     }
 
     /// The longest reply that a link may add now.
+    #[inline]
     pub fn link_reply_room(&self, limit_bytes: usize) -> usize {
         let unsent_bytes = self.link_reply_bytes.load(Ordering::Relaxed).cast_signed().max(0).cast_unsigned();
         limit_bytes.saturating_sub(unsent_bytes).max(limit_bytes.div_ceil(LINK_REPLY_SHARE))
@@ -117,7 +118,7 @@ impl Clients {
     /// Updates the client's share of the sum, and evicts clients while the sum exceeds `limit_bytes`; 0 for no limit.
     /// Returns whether the client has a share. Clients with CLIENT NO-EVICT have none. `on_evicted` gets each evicted
     /// client and its bytes.
-    pub fn count_memory(
+    pub(crate) fn count_memory(
         &self,
         client: &Client,
         limit_bytes: u64,

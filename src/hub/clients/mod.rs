@@ -16,11 +16,11 @@
 //! - [`wake_queue`]: wakes many clients in small steps
 
 pub mod blocked;
-pub mod encoded_message;
+pub(crate) mod encoded_message;
 mod memory;
-pub mod outbox;
+pub(crate) mod outbox;
 mod registry;
-pub mod wake_queue;
+pub(crate) mod wake_queue;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -70,7 +70,7 @@ pub mod flag {
     /// The TLS handshake has not ended.
     pub const HANDSHAKE: u32 = 1 << 15;
     /// One of these marks a client that has not proved anything yet.
-    pub const STRANGER: u32 = AWAITS_AUTH | HANDSHAKE;
+    pub(crate) const STRANGER: u32 = AWAITS_AUTH | HANDSHAKE;
     /// Connected to `admin-port`.
     pub const ADMIN_PORT: u32 = 1 << 16;
     /// Its user may not read all keys, so broadcasting mode must not name all.
@@ -265,11 +265,13 @@ impl Client {
     }
 
     /// All bits of [`flag`] that are set.
+    #[inline]
     pub fn flags(&self) -> u32 {
         self.flags.load(Ordering::Relaxed)
     }
 
     /// Whether any of `bits` is set.
+    #[inline]
     pub fn has(&self, bits: u32) -> bool {
         self.flags() & bits != 0
     }
@@ -335,6 +337,7 @@ impl Client {
     }
 
     /// Returns and clears the signals, except KILL, which stays set. Only the task of the connection calls this.
+    #[inline]
     pub fn take_signals(&self) -> u32 {
         if self.signals.load(Ordering::Relaxed) == 0 {
             return 0;
@@ -366,7 +369,7 @@ impl Client {
 
     /// Queues the frame that `frame` returns for the client's protocol, and wakes the client. The protocol cannot
     /// change before the frame is queued. An empty frame has no effect.
-    pub fn push_with(
+    pub(crate) fn push_with(
         &self,
         frame: impl FnOnce(u8) -> Bytes,
         limit: OutputBufferLimit,
@@ -382,7 +385,7 @@ impl Client {
 
     /// [`push_with`](Self::push_with) without the wake. On [`PushOutcome::NeedsWake`] the caller must call
     /// [`Client::wake_for_outbox`], now or later.
-    pub fn push_without_wake(
+    pub(crate) fn push_without_wake(
         &self,
         frame: impl FnOnce(u8) -> Bytes,
         limit: OutputBufferLimit,
@@ -409,7 +412,7 @@ impl Client {
     }
 
     /// Wakes the owner after [`PushOutcome::NeedsWake`].
-    pub fn wake_for_outbox(&self) {
+    pub(crate) fn wake_for_outbox(&self) {
         self.is_wake_pending.swap(false, Ordering::AcqRel);
         // No signal is left if the owner has already emptied the outbox.
         if self.signals.load(Ordering::Acquire) != 0 {
@@ -439,7 +442,7 @@ impl Client {
 
     /// Adds or removes one subscription of a kind, an index of [`Client::subscriptions`]. Returns whether the
     /// client became a subscriber or ceased to be one.
-    pub fn adjust_subscriptions(&self, kind: usize, more: bool) -> bool {
+    pub(crate) fn adjust_subscriptions(&self, kind: usize, more: bool) -> bool {
         self.outbox.with_lock(|| {
             let [channels, patterns, shards] = &self.subscriptions;
             let count = &self.subscriptions[kind];
@@ -454,6 +457,7 @@ impl Client {
 
     /// The output buffer limit of the client's class. Monitors have the limit of replicas, because that of normal
     /// clients is off by default.
+    #[inline]
     pub fn output_limit(&self, limits: &types::OutputLimits) -> OutputBufferLimit {
         let class = match self.flags() {
             flags if flags & flag::PUBSUB != 0 => limits.pubsub,

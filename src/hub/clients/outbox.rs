@@ -50,7 +50,7 @@ pub enum EnqueueOutcome {
 
 /// The queued frames and their size.
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     frames: Mutex<VecDeque<Bytes>>,
     bytes: AtomicUsize,
     soft_since_ms: AtomicU64,
@@ -58,7 +58,7 @@ pub struct Outbox {
 
 impl Outbox {
     /// Adds the frame that `frame` returns; it is called under the lock. `unsent_bytes` count towards the limit.
-    pub fn push(
+    pub(crate) fn push(
         &self,
         frame: impl FnOnce() -> Bytes,
         unsent_bytes: usize,
@@ -86,7 +86,7 @@ impl Outbox {
     }
 
     /// Passes all frames to `sink`, in order, then calls `end` before another frame can be added.
-    pub fn drain(&self, mut sink: impl FnMut(Bytes), end: impl FnOnce()) {
+    pub(crate) fn drain(&self, mut sink: impl FnMut(Bytes), end: impl FnOnce()) {
         let mut frames = self.frames.lock();
         self.bytes.store(0, Ordering::Relaxed);
         for frame in frames.drain(..) {
@@ -99,24 +99,24 @@ impl Outbox {
     }
 
     /// Runs `change` while no frame can be added.
-    pub fn with_lock<R>(&self, change: impl FnOnce() -> R) -> R {
+    pub(crate) fn with_lock<R>(&self, change: impl FnOnce() -> R) -> R {
         let _frames = self.frames.lock();
         change()
     }
 
     /// Number of queued frames: `oll` in CLIENT LIST.
-    pub fn frames(&self) -> usize {
+    pub(crate) fn frames(&self) -> usize {
         self.frames.lock().len()
     }
 
     /// Size of the frames, including their handles.
     #[inline]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
     /// Whether `total_bytes` of output exceed `limit`. Keeps the time since the soft limit was exceeded.
-    pub fn exceeds(&self, total_bytes: u64, limit: OutputBufferLimit, now_ms: u64) -> bool {
+    pub(crate) fn exceeds(&self, total_bytes: u64, limit: OutputBufferLimit, now_ms: u64) -> bool {
         if limit.hard_bytes != 0 && total_bytes > limit.hard_bytes {
             return true;
         }

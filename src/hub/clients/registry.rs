@@ -135,7 +135,7 @@ impl Clients {
     }
 
     /// The clients that have not authenticated and are not killed, oldest first.
-    pub fn strangers(&self) -> Vec<Arc<Client>> {
+    pub(crate) fn strangers(&self) -> Vec<Arc<Client>> {
         let found = self.by_id.iter().filter(|client| client.has(flag::STRANGER) && !client.is_killed());
         let mut strangers: Vec<_> = found.map(|entry| Arc::clone(entry.value())).collect();
         strangers.sort_unstable_by_key(|client| client.id);
@@ -187,6 +187,7 @@ impl Clients {
     }
 
     /// Whether any client uses MONITOR; one relaxed load.
+    #[inline]
     pub fn has_monitors(&self) -> bool {
         self.monitor_count.load(Ordering::Relaxed) != 0
     }
@@ -197,7 +198,8 @@ impl Clients {
     }
 
     /// Number of clients that use MONITOR.
-    pub fn monitor_count(&self) -> usize {
+    #[cfg(test)]
+    fn monitor_count(&self) -> usize {
         self.monitor_count.load(Ordering::Relaxed)
     }
 

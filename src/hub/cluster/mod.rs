@@ -6,7 +6,7 @@
 pub mod counters;
 mod forecast;
 pub mod links;
-pub mod outages;
+pub(crate) mod outages;
 pub mod sentinel;
 pub mod settings;
 pub mod witnesses;

@@ -6,6 +6,6 @@
 //! - [`shutdown_signal`]: requests to shut down
 
 pub mod persistence;
-pub mod replica_feed;
+pub(crate) mod replica_feed;
 pub mod replication;
 pub mod shutdown_signal;

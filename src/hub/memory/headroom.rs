@@ -74,7 +74,7 @@ struct LastAdjustment {
 
 impl MemoryHeadroom {
     /// Starts without a reserve. The present resident memory becomes the baseline of the program itself.
-    pub fn with_current_baseline() -> Self {
+    pub(crate) fn with_current_baseline() -> Self {
         Self {
             baseline_bytes: OS.resident_bytes(),
             client_bytes: AtomicU64::new(0),
@@ -122,7 +122,7 @@ impl MemoryHeadroom {
 
     /// Raises the reserve for clients between two adjustments, in which their buffers can grow by all of
     /// `maxmemory-clients`. Returns whether clients have a reserve.
-    pub fn reserve_for_clients(&self, keyspace: &Keyspace, client_bytes: u64) -> bool {
+    pub(crate) fn reserve_for_clients(&self, keyspace: &Keyspace, client_bytes: u64) -> bool {
         let limit_bytes = keyspace.limit_bytes();
         let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);
         if needed_bytes > self.client_bytes.load(Ordering::Relaxed)

@@ -5,8 +5,8 @@
 //! - [`import_monitor`]: warns of imports that do not fit into memory
 
 pub mod allocator;
-pub mod headroom;
-pub mod import_monitor;
+pub(crate) mod headroom;
+pub(crate) mod import_monitor;
 
 use crate::Hub;
 use crate::clients::Client;

@@ -10,6 +10,6 @@
 pub mod clients;
 pub mod keys;
 pub mod model;
-pub mod on_demand;
+pub(crate) mod on_demand;
 pub mod report;
 pub mod service;

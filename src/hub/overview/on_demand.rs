@@ -20,7 +20,7 @@ impl<T> Default for OnDemand<T> {
 
 impl<T> OnDemand<T> {
     /// The latest value, if `is_fresh` accepts it. Otherwise asks for a new one, without waiting for it.
-    pub fn try_get(&self, is_fresh: impl FnOnce(&T) -> bool) -> Option<Arc<T>> {
+    pub(crate) fn try_get(&self, is_fresh: impl FnOnce(&T) -> bool) -> Option<Arc<T>> {
         let latest = self.latest.borrow().clone();
         let fresh = latest.filter(|value| is_fresh(value));
         if fresh.is_none() {

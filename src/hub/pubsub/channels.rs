@@ -15,7 +15,7 @@ use crate::clients::Client;
 use larder_base::lock::RwLock;
 
 /// The subscribers of one channel or pattern.
-pub struct SubscriberSet {
+pub(crate) struct SubscriberSet {
     name: Box<[u8]>,
     members: RwLock<SubscriberList>,
 }
@@ -36,22 +36,22 @@ enum SubscribeOutcome {
 
 impl SubscriberSet {
     /// A set without subscribers.
-    pub fn new(name: &[u8]) -> Self {
+    pub(crate) fn new(name: &[u8]) -> Self {
         Self { name: name.into(), members: RwLock::default() }
     }
 
     /// The channel or pattern.
-    pub fn name(&self) -> &[u8] {
+    pub(crate) fn name(&self) -> &[u8] {
         &self.name
     }
 
     /// Number of subscribers.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.members.read().by_id.len()
     }
 
     /// Calls `visit` for every subscriber, under the lock.
-    pub fn for_each_member(&self, mut visit: impl FnMut(&Arc<Client>)) {
+    pub(crate) fn for_each_member(&self, mut visit: impl FnMut(&Arc<Client>)) {
         for member in self.members.read().by_id.values() {
             visit(member);
         }
@@ -79,7 +79,7 @@ impl SubscriberSet {
 }
 
 /// A table of channels or patterns.
-pub trait SubscriptionTable {
+pub(crate) trait SubscriptionTable {
     /// The subscribers of a name, if it has any.
     fn find(&self, name: &[u8]) -> Option<Arc<SubscriberSet>>;
 
@@ -138,16 +138,16 @@ impl Eq for SetByName {}
 
 /// Channels or shard channels.
 #[derive(Default)]
-pub struct Channels(DashSet<SetByName, ahash::RandomState>);
+pub(crate) struct Channels(DashSet<SetByName, ahash::RandomState>);
 
 impl Channels {
     /// Number of channels.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
     /// All names, in no particular order.
-    pub fn names(&self) -> Vec<Box<[u8]>> {
+    pub(crate) fn names(&self) -> Vec<Box<[u8]>> {
         self.0.iter().map(|entry| entry.key().0.name.clone()).collect()
     }
 }

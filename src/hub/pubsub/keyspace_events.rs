@@ -175,12 +175,12 @@ impl EventDispatcher {
 
     /// Adds a listener. It gets events while [`set_has_subscribers`](Self::set_has_subscribers) was last called
     /// with true.
-    pub fn add_listener(&self, listener: EventListener) {
+    pub(crate) fn add_listener(&self, listener: EventListener) {
         self.listeners.write().push(listener);
     }
 
     /// Sets whether any client can receive events.
-    pub fn set_has_subscribers(&self, keyspace: &Keyspace, has_subscribers: bool) {
+    pub(crate) fn set_has_subscribers(&self, keyspace: &Keyspace, has_subscribers: bool) {
         self.update(keyspace, || self.has_subscribers.store(has_subscribers, Ordering::Relaxed));
     }
 
@@ -210,7 +210,7 @@ impl EventDispatcher {
 
     /// Unlocks a shard, and delivers the events that the store has recorded there, followed by `later`. The caller
     /// must hold no other shard lock.
-    pub fn unlock_and_publish(&self, mut shard: ShardGuard<'_>, later: Vec<KeyspaceEvent>) {
+    pub(crate) fn unlock_and_publish(&self, mut shard: ShardGuard<'_>, later: Vec<KeyspaceEvent>) {
         let enabled = self.enabled_classes();
         let events = shard.take_events().into_iter().map(KeyspaceEvent::from);
         let events = events.filter(|event| enabled & event.class as u32 != 0).chain(later).collect();

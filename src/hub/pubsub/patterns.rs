@@ -15,7 +15,7 @@ use larder_base::lock::RwLock;
 
 /// Patterns with their subscribers.
 #[derive(Default)]
-pub struct Patterns {
+pub(crate) struct Patterns {
     index: RwLock<PatternIndex>,
     count: AtomicUsize,
 }
@@ -37,7 +37,7 @@ fn literal_prefix(pattern: &[u8]) -> &[u8] {
 }
 
 /// Whether a pattern may match a text that starts with `begin`. False positives are possible.
-pub fn may_match(pattern: &[u8], begin: &[u8]) -> bool {
+pub(crate) fn may_match(pattern: &[u8], begin: &[u8]) -> bool {
     let known = literal_prefix(pattern);
     if known.len() == pattern.len() || known.len() >= begin.len() {
         known.starts_with(begin)
@@ -49,25 +49,25 @@ pub fn may_match(pattern: &[u8], begin: &[u8]) -> bool {
 impl Patterns {
     /// Whether there are any patterns; one relaxed load.
     #[inline]
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.len() != 0
     }
 
     /// Number of distinct patterns.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
     /// Whether the index has no leftovers of removed patterns.
     #[cfg(test)]
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         let index = self.index.read();
         index.by_prefix.len() == index.by_prefix.values().filter(|alike| !alike.is_empty()).count()
             && index.prefix_lengths.values().sum::<usize>() == index.by_prefix.len()
     }
 
     /// Appends the patterns that match a channel.
-    pub fn collect_matching<A: Array<Item = Arc<SubscriberSet>>>(
+    pub(crate) fn collect_matching<A: Array<Item = Arc<SubscriberSet>>>(
         &self,
         channel: &[u8],
         into: &mut SmallVec<A>,

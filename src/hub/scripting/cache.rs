@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use larder_base::lock::Mutex;
 
 /// Maximum number of scripts seen only by EVAL, as in Redis.
-pub const EVAL_SCRIPTS_MAX: usize = 500;
+const EVAL_SCRIPTS_MAX: usize = 500;
 
 /// Memory of an entry without its body.
 const ENTRY_BYTES: u64 = 200;

@@ -160,6 +160,7 @@ impl User {
     }
 
     /// Whether no request can be denied.
+    #[inline]
     pub fn is_unrestricted(&self) -> bool {
         let root = &self.root;
         root.starts_with_all
@@ -169,7 +170,7 @@ impl User {
     }
 
     /// Whether this user has each channel pattern of `earlier`.
-    pub fn keeps_channels_of(&self, earlier: &Self) -> bool {
+    pub(crate) fn keeps_channels_of(&self, earlier: &Self) -> bool {
         let has = |pattern| {
             self.all_selectors().any(|own| own.has_all_channels() || own.channels.contains(pattern))
         };
@@ -192,7 +193,7 @@ impl User {
     }
 
     /// Whether this user may read each key pattern that `earlier` may read.
-    pub fn keeps_keys_of(&self, earlier: &Self) -> bool {
+    pub(crate) fn keeps_keys_of(&self, earlier: &Self) -> bool {
         self.reads_all_keys()
             || earlier.read_patterns().all(|pattern| self.read_patterns().any(|own| own == pattern))
     }

@@ -15,11 +15,11 @@ const OCTAVE_BITS: u32 = 4;
 /// Longer durations (2^37 ticks, 134 s) share the last bucket.
 const TICK_BITS_MAX: u32 = 37;
 /// Number of buckets of a histogram.
-pub const BUCKET_COUNT: usize = (TICK_BITS_MAX - OCTAVE_BITS + 1) as usize * BUCKETS_PER_OCTAVE;
+const BUCKET_COUNT: usize = (TICK_BITS_MAX - OCTAVE_BITS + 1) as usize * BUCKETS_PER_OCTAVE;
 /// Ticks per microsecond, as a power of two.
 const MICROSECOND_BITS: u32 = 10;
 /// Powers of two of a microsecond that [`Distribution::count_below_power`] can distinguish: 1 µs to 67 s.
-pub const POWERS_OF_TWO: u32 = TICK_BITS_MAX - MICROSECOND_BITS;
+const POWERS_OF_TWO: u32 = TICK_BITS_MAX - MICROSECOND_BITS;
 
 const _: () = assert!(BUCKET_COUNT == 544);
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use larder_base::lock::Mutex;
 
 /// Maximum number of samples per event.
-pub const SAMPLES_MAX: usize = 160;
+const SAMPLES_MAX: usize = 160;
 
 /// Maximum latency of an event within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

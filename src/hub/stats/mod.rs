@@ -8,7 +8,7 @@
 //! - [`slowlog`]: the slow log
 //! - [`usage`]: the most used keys and prefixes, which [`top`] counts
 
-pub mod baseline;
+pub(crate) mod baseline;
 pub mod errors;
 pub mod histogram;
 pub mod latency;
@@ -99,7 +99,7 @@ impl Stats {
     }
 
     /// Hits and misses since the start.
-    pub fn reads(&self) -> ReadTotals {
+    pub(crate) fn reads(&self) -> ReadTotals {
         ReadTotals {
             hits: self.threads().map(|stats| stats.keyspace_hits.get()).sum(),
             misses: self.threads().map(|stats| stats.keyspace_misses.get()).sum(),

@@ -32,18 +32,18 @@ impl<T> Counted<T> {
 
 /// The table; see the module.
 #[derive(Debug)]
-pub struct TopNames<T> {
+pub(crate) struct TopNames<T> {
     buckets: Box<[[Counted<T>; WAYS]]>,
 }
 
 impl<T: Clone + Default> TopNames<T> {
     /// Creates a table for this many names, which must be a positive multiple of four.
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Self { buckets: vec![Default::default(); capacity / WAYS].into() }
     }
 
     /// Counts `weight` occurrences of a name with this hash. Returns its details.
-    pub fn add(&mut self, db: usize, name: &[u8], hash: u64, weight: u64) -> &mut T {
+    pub(crate) fn add(&mut self, db: usize, name: &[u8], hash: u64, weight: u64) -> &mut T {
         let bucket = &mut self.buckets[hash.wrapping_add(db as u64) as usize % self.buckets.len()];
         let known = bucket.iter().position(|counted| counted.db == db && *counted.name == *name);
         let at = known.unwrap_or_else(|| {
@@ -58,7 +58,7 @@ impl<T: Clone + Default> TopNames<T> {
     }
 
     /// Halves all counts this many times.
-    pub fn halve(&mut self, times: u32) {
+    pub(crate) fn halve(&mut self, times: u32) {
         for counted in self.buckets.as_flattened_mut() {
             counted.count = counted.count.unbounded_shr(times);
             counted.inherited = counted.inherited.unbounded_shr(times);
@@ -66,7 +66,7 @@ impl<T: Clone + Default> TopNames<T> {
     }
 
     /// All names, the most frequent first.
-    pub fn sorted(&self) -> Vec<Counted<T>> {
+    pub(crate) fn sorted(&self) -> Vec<Counted<T>> {
         let mut all: Vec<_> =
             self.buckets.as_flattened().iter().filter(|counted| counted.count > 0).cloned().collect();
         all.sort_by_key(|counted| std::cmp::Reverse(counted.count));

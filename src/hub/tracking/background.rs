@@ -31,7 +31,7 @@ impl Hub {
     }
 
     /// Sends the invalidations of keys that were changed outside of commands. The caller holds no lock.
-    pub fn send_background_invalidations(&self, now_ms: u64) {
+    pub(crate) fn send_background_invalidations(&self, now_ms: u64) {
         if self.keyspace.has_modified_keys() {
             let mut pending = PendingInvalidations::default();
             self.tracking.collect_pending(&self.keyspace, &mut pending);

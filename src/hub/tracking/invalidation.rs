@@ -110,16 +110,16 @@ pub(super) struct InvalidationSender<'t, 'a> {
 }
 
 impl<'t, 'a> InvalidationSender<'t, 'a> {
-    pub fn new(delivery: &'t mut DeliveryContext<'a>) -> Self {
+    pub(crate) fn new(delivery: &'t mut DeliveryContext<'a>) -> Self {
         Self { delivery }
     }
 
-    pub fn invalidate_key(&mut self, client: &Arc<Client>, key: &[u8]) {
+    pub(crate) fn invalidate_key(&mut self, client: &Arc<Client>, key: &[u8]) {
         self.send(client, &mut LazyFrame::new(|form: InvalidationFormat| form.keys_frame([key].into_iter())));
     }
 
     /// Sends several messages if there are more than `KEYS_PER_MESSAGE` keys.
-    pub fn invalidate_keys(&mut self, client: &Arc<Client>, keys: &[Arc<[u8]>]) {
+    pub(crate) fn invalidate_keys(&mut self, client: &Arc<Client>, keys: &[Arc<[u8]>]) {
         for keys in keys.chunks(KEYS_PER_MESSAGE) {
             self.send(
                 client,
@@ -131,13 +131,13 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
     }
 
     /// Sends the null message, which empties the client's cache.
-    pub fn invalidate_all(&mut self, client: &Arc<Client>) {
+    pub(crate) fn invalidate_all(&mut self, client: &Arc<Client>) {
         self.send(client, &mut LazyFrame::new(InvalidationFormat::all_keys_frame));
     }
 
     /// Invalidates the changed keys under a prefix for all clients that track it. A client gets only the names of keys
     /// that its user may read.
-    pub fn broadcast(&mut self, broadcast: &Broadcast<'_>, author: Option<u64>) {
+    pub(crate) fn broadcast(&mut self, broadcast: &Broadcast<'_>, author: Option<u64>) {
         let Broadcast { clients, keys } = broadcast;
         let mut message =
             LazyFrame::new(|form: InvalidationFormat| form.keys_frame(keys.iter().map(|(key, _)| *key)));

@@ -214,7 +214,7 @@ impl Tracking {
 
     /// Whether [`maintain`](Self::maintain) has work.
     #[inline]
-    pub fn needs_maintenance(&self) -> bool {
+    pub(crate) fn needs_maintenance(&self) -> bool {
         self.enabled_epoch.load(Ordering::Relaxed) != self.disabled_epoch.load(Ordering::Relaxed)
             || !self.retired_chunks.lock().is_empty()
     }
@@ -347,7 +347,7 @@ impl Tracking {
     }
 
     /// Bounds the memory of the tracked keys; 0 for no limit.
-    pub fn set_max_bytes(&self, bytes: usize) {
+    pub(crate) fn set_max_bytes(&self, bytes: usize) {
         self.max_bytes.store(bytes, Ordering::Relaxed);
     }
 

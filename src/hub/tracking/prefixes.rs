@@ -11,18 +11,18 @@ use crate::clients::Client;
 
 /// Prefixes with the clients that track them.
 #[derive(Debug, Default)]
-pub struct Prefixes {
+pub(crate) struct Prefixes {
     by_prefix: BTreeMap<Box<[u8]>, Vec<Arc<Client>>>,
 }
 
 impl Prefixes {
     /// Number of distinct prefixes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_prefix.len()
     }
 
     /// Adds a client to a prefix; false if it was there already.
-    pub fn add(&mut self, prefix: &[u8], client: &Arc<Client>) -> bool {
+    pub(crate) fn add(&mut self, prefix: &[u8], client: &Arc<Client>) -> bool {
         let clients = self.by_prefix.entry(prefix.into()).or_default();
         let place = clients.binary_search_by_key(&client.id, |known| known.id);
         if let Err(place) = place {
@@ -32,7 +32,7 @@ impl Prefixes {
     }
 
     /// Removes a client from a prefix.
-    pub fn remove(&mut self, prefix: &[u8], client: &Client) {
+    pub(crate) fn remove(&mut self, prefix: &[u8], client: &Client) {
         if let Some(clients) = self.by_prefix.get_mut(prefix) {
             clients.retain(|known| known.id != client.id);
             if clients.is_empty() {
@@ -42,12 +42,12 @@ impl Prefixes {
     }
 
     /// The clients of a prefix, ordered by id.
-    pub fn clients(&self, prefix: &[u8]) -> &[Arc<Client>] {
+    pub(crate) fn clients(&self, prefix: &[u8]) -> &[Arc<Client>] {
         self.by_prefix.get(prefix).map_or(&[], |clients| clients)
     }
 
     /// The shortest prefixes that cover those of all clients with one of the flags.
-    pub fn cover(&self, flags: u32) -> Vec<Box<[u8]>> {
+    pub(crate) fn cover(&self, flags: u32) -> Vec<Box<[u8]>> {
         let mut cover: Vec<Box<[u8]>> = Vec::new();
         for (prefix, clients) in &self.by_prefix {
             // Longer prefixes directly follow the one that covers them.
@@ -60,7 +60,7 @@ impl Prefixes {
     }
 
     /// Calls `visit` with every prefix that the key starts with, the longest first.
-    pub fn for_each_matching<'a>(&'a self, key: &[u8], mut visit: impl FnMut(&'a [u8])) {
+    pub(crate) fn for_each_matching<'a>(&'a self, key: &[u8], mut visit: impl FnMut(&'a [u8])) {
         // All remaining matches are prefixes of `left`.
         let mut left = key;
         loop {

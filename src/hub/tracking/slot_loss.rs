@@ -15,7 +15,7 @@ use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
 use larder_base::slot::Slot;
 
 /// Maximum number of lost keys that a client gets one by one; beyond it, all its keys are invalidated.
-pub const LOST_KEYS_MAX: usize = 10_000;
+pub(crate) const LOST_KEYS_MAX: usize = 10_000;
 /// Chunks of the table that one step scans.
 const CHUNKS_PER_STEP: usize = 16;
 /// Clients that one step notifies.
@@ -72,7 +72,11 @@ impl Tracking {
     }
 
     /// Notifies some of the affected clients. False once all are notified.
-    pub fn notify_slot_loss(&self, progress: &mut SlotLoss, delivery: &mut DeliveryContext<'_>) -> bool {
+    pub(crate) fn notify_slot_loss(
+        &self,
+        progress: &mut SlotLoss,
+        delivery: &mut DeliveryContext<'_>,
+    ) -> bool {
         let SlotLoss { keys_by_client, remaining_clients: clients, only_read_keys, .. } = progress;
         let clients = clients.get_or_insert_with(|| {
             let all = self.clients_by_id.read();

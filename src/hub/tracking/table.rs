@@ -16,7 +16,7 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 /// Entries per chunk.
-pub const CHUNK_ENTRIES: usize = 256;
+const CHUNK_ENTRIES: usize = 256;
 /// Parts of the index.
 const INDEX_PARTS: usize = 16;
 /// Index that marks the end of a list.
@@ -25,11 +25,11 @@ const NONE: u32 = u32::MAX;
 const READERS_MIN: usize = 3;
 
 /// Longest key that is stored inline.
-pub const INLINE_MAX: usize = 30;
+pub(crate) const INLINE_MAX: usize = 30;
 
 /// The bytes of a key.
 #[derive(Debug)]
-pub enum KeyName {
+pub(crate) enum KeyName {
     /// Length and content.
     Inline(u8, [u8; INLINE_MAX]),
     Heap(Box<[u8]>),
@@ -49,7 +49,7 @@ impl KeyName {
 
     /// The bytes of the key.
     #[inline]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Inline(length, bytes) => bytes.get(..usize::from(*length)).unwrap_or(bytes),
             Self::Heap(bytes) => bytes,
@@ -65,9 +65,9 @@ impl KeyName {
 }
 
 /// A chunk of entries; removed ones can be dropped on another thread.
-pub type EntryChunk = Box<[TrackedKey]>;
+pub(crate) type EntryChunk = Box<[TrackedKey]>;
 /// Tracking ids of clients.
-pub type Readers = SmallVec<[u32; 2]>;
+pub(crate) type Readers = SmallVec<[u32; 2]>;
 
 /// Further readers, in ascending order. Boxed, since few keys have any.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ struct OtherReaders(Vec<u32>);
 
 /// An entry: a key and its readers.
 #[derive(Debug)]
-pub struct TrackedKey {
+pub(crate) struct TrackedKey {
     key: KeyName,
     /// Ascending over all shards.
     age: u64,
@@ -125,7 +125,7 @@ impl TrackedKey {
 
 /// Change of a table's size by one call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CountDelta {
+pub(crate) struct CountDelta {
     pub keys: isize,
     /// Pairs of key and client.
     pub items: isize,
@@ -133,14 +133,14 @@ pub struct CountDelta {
 
 /// An entry removed from the table.
 #[derive(Debug)]
-pub struct RemovedKey {
+pub(crate) struct RemovedKey {
     pub key: KeyName,
     pub readers: Readers,
 }
 
 /// One shard's part of the table.
 #[derive(Debug)]
-pub struct TrackingTable {
+pub(crate) struct TrackingTable {
     hasher: RandomState,
     index: [HashTable<u32>; INDEX_PARTS],
     chunks: Vec<EntryChunk>,
@@ -157,7 +157,7 @@ pub struct TrackingTable {
 }
 
 impl TrackingTable {
-    pub fn new(hasher: RandomState) -> Self {
+    pub(crate) fn new(hasher: RandomState) -> Self {
         Self {
             hasher,
             index: Default::default(),
@@ -172,28 +172,28 @@ impl TrackingTable {
         }
     }
 
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.keys
     }
 
     /// Number of pairs of key and client.
-    pub fn items(&self) -> usize {
+    pub(crate) fn items(&self) -> usize {
         self.items
     }
 
     /// Memory of the table, without the allocator's overhead.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let index: usize = self.index.iter().map(HashTable::allocation_size).sum();
         self.chunks.len() * CHUNK_ENTRIES * size_of::<TrackedKey>() + index + self.heap_bytes
     }
 
     /// As [`Self::bytes`], without the room for further keys.
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.keys * (size_of::<TrackedKey>() + size_of::<u64>()) + self.heap_bytes
     }
 
     /// The age of the oldest entry.
-    pub fn oldest_age(&self) -> Option<u64> {
+    pub(crate) fn oldest_age(&self) -> Option<u64> {
         (self.oldest != NONE).then(|| self.entry(self.oldest).age)
     }
 
@@ -214,7 +214,7 @@ impl TrackingTable {
     }
 
     /// Records that a client has read a key. `age` numbers a new key; `is_gone` detects disconnected clients.
-    pub fn track(
+    pub(crate) fn track(
         &mut self,
         key: &[u8],
         slot: u16,
@@ -290,7 +290,7 @@ impl TrackingTable {
     }
 
     /// Removes a key, if it is there.
-    pub fn take(&mut self, key: &[u8]) -> Option<RemovedKey> {
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<RemovedKey> {
         if self.keys == 0 {
             return None;
         }
@@ -303,17 +303,21 @@ impl TrackingTable {
     }
 
     /// Removes the oldest key.
-    pub fn take_oldest(&mut self) -> Option<RemovedKey> {
+    pub(crate) fn take_oldest(&mut self) -> Option<RemovedKey> {
         if self.oldest == NONE { None } else { Some(self.remove(self.oldest)) }
     }
 
     /// Number of chunks. Entries stay in their chunk.
-    pub fn chunks(&self) -> usize {
+    pub(crate) fn chunks(&self) -> usize {
         self.chunks.len()
     }
 
     /// Removes every key in these chunks whose slot `is_lost`.
-    pub fn take_slots(&mut self, chunks: Range<usize>, is_lost: impl Fn(u16) -> bool) -> Vec<RemovedKey> {
+    pub(crate) fn take_slots(
+        &mut self,
+        chunks: Range<usize>,
+        is_lost: impl Fn(u16) -> bool,
+    ) -> Vec<RemovedKey> {
         let end = chunks.end.min(self.chunks.len()) * CHUNK_ENTRIES;
         let mut taken = Vec::new();
         for at in chunks.start * CHUNK_ENTRIES..end {
@@ -327,7 +331,7 @@ impl TrackingTable {
 
     /// Checks the next `count` entries. Removes disconnected readers, and keys without any reader left. Returns
     /// the change.
-    pub fn sweep(&mut self, count: usize, is_gone: impl Fn(u32) -> bool) -> CountDelta {
+    pub(crate) fn sweep(&mut self, count: usize, is_gone: impl Fn(u32) -> bool) -> CountDelta {
         let before = (self.keys, self.items);
         let end = self.chunks.len() * CHUNK_ENTRIES;
         for _ in 0..count.min(end) {
@@ -347,7 +351,7 @@ impl TrackingTable {
     }
 
     /// Position of the sweep, and the number of entries.
-    pub fn hand(&self) -> (usize, usize) {
+    pub(crate) fn hand(&self) -> (usize, usize) {
         (self.hand as usize, self.chunks.len() * CHUNK_ENTRIES)
     }
 
@@ -379,7 +383,7 @@ impl TrackingTable {
     }
 
     /// Empties the table. The caller can drop the entries on another thread.
-    pub fn take_all(&mut self) -> Vec<EntryChunk> {
+    pub(crate) fn take_all(&mut self) -> Vec<EntryChunk> {
         let chunks = std::mem::take(&mut self.chunks);
         *self = Self::new(self.hasher.clone());
         chunks
@@ -415,7 +419,7 @@ impl TrackingTable {
 
     /// Checks all links and sums, for tests.
     #[cfg(test)]
-    pub fn validate(&self) {
+    pub(crate) fn validate(&self) {
         let mut at = self.oldest;
         let mut older = NONE;
         let mut age = 0;

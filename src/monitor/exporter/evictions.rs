@@ -4,14 +4,14 @@ use larder_config::choices::EvictionPolicy;
 
 /// Evicted keys by policy. The store has one count only, and the policy can change between scrapes.
 #[derive(Debug, Default)]
-pub struct EvictionsByPolicy {
+pub(crate) struct EvictionsByPolicy {
     pub by_policy: Vec<(EvictionPolicy, u64)>,
     attributed: u64,
 }
 
 impl EvictionsByPolicy {
     /// Attributes the evictions since the last call to `policy`. `total` is the store's count.
-    pub fn attribute(&mut self, total: u64, policy: EvictionPolicy) {
+    pub(crate) fn attribute(&mut self, total: u64, policy: EvictionPolicy) {
         let new = total.saturating_sub(self.attributed);
         self.attributed = self.attributed.max(total);
         match self.by_policy.iter_mut().find(|(known, _)| *known == policy) {

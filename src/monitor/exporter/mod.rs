@@ -6,7 +6,7 @@
 //! - `evictions`: the evicted keys by policy
 //! - `text`: writes the page
 
-pub mod catalog;
+pub(crate) mod catalog;
 mod evictions;
 mod scrape;
 mod series;

@@ -19,7 +19,7 @@ use larder_hub::stats::workers::{CommandTotals, Totals, WorkerStats};
 use larder_hub::tracking::TrackingTotals;
 
 /// The input of every reader. A number that only one metric needs is not here: its row reads it from `hub`.
-pub struct Scrape<'a> {
+pub(crate) struct Scrape<'a> {
     pub hub: &'a Hub,
     /// By their number, including empty ones, so that an emptied database reports 0 and not its last number.
     pub databases: Vec<DatabaseKeys>,
@@ -41,14 +41,14 @@ pub struct Scrape<'a> {
 
 /// The keys of one logical database.
 #[derive(Clone, Copy, Default)]
-pub struct DatabaseKeys {
+pub(crate) struct DatabaseKeys {
     pub all: usize,
     pub with_ttl: usize,
 }
 
 impl<'a> Scrape<'a> {
     /// Reads the shared numbers. It locks one shard at a time.
-    pub fn new(hub: &'a Hub, evictions: &Mutex<EvictionsByPolicy>) -> Self {
+    pub(crate) fn new(hub: &'a Hub, evictions: &Mutex<EvictionsByPolicy>) -> Self {
         // A script may hold a shard for long. These come first, so that the other numbers do not age during that wait.
         let databases = databases(hub);
         let rules = hub.rules.usage();
@@ -79,19 +79,19 @@ impl<'a> Scrape<'a> {
     }
 
     /// A series for each database.
-    pub fn by_database(&self, read: fn(&DatabaseKeys) -> usize) -> Vec<Series> {
+    pub(crate) fn by_database(&self, read: fn(&DatabaseKeys) -> usize) -> Vec<Series> {
         let databases = self.databases.iter().enumerate();
         databases.map(|(number, keys)| Series::new([number], read(keys))).collect()
     }
 
     /// A series for each worker.
-    pub fn by_worker<V: Into<Value>>(&self, read: fn(&WorkerStats) -> V) -> Vec<Series> {
+    pub(crate) fn by_worker<V: Into<Value>>(&self, read: fn(&WorkerStats) -> V) -> Vec<Series> {
         let workers = self.hub.stats.workers.iter().enumerate();
         workers.map(|(number, stats)| Series::new([number], read(stats))).collect()
     }
 
     /// A series for each prefix rule, with the labels `prefix` and `db`.
-    pub fn by_rule<V: Into<Value>>(&self, read: fn(&RuleUsage) -> V) -> Vec<Series> {
+    pub(crate) fn by_rule<V: Into<Value>>(&self, read: fn(&RuleUsage) -> V) -> Vec<Series> {
         let mut all = Vec::new();
         for rule in &self.rules {
             // A prefix may have any bytes. Their escapes keep the labels of two rules apart.
@@ -103,13 +103,13 @@ impl<'a> Scrape<'a> {
     }
 
     /// A series for each command that was used; subcommands as `client|list`.
-    pub fn by_command<V: Into<Value>>(&self, read: fn(&CommandTotals) -> V) -> Vec<Series> {
+    pub(crate) fn by_command<V: Into<Value>>(&self, read: fn(&CommandTotals) -> V) -> Vec<Series> {
         let used = self.commands().filter(|(_, totals)| totals.is_used());
         used.map(|(name, totals)| Series::new([name], read(totals))).collect()
     }
 
     /// The sum of the calls of these commands.
-    pub fn calls_of(&self, names: &[&str]) -> u64 {
+    pub(crate) fn calls_of(&self, names: &[&str]) -> u64 {
         self.commands().filter(|(name, _)| names.contains(name)).map(|(_, totals)| totals.calls).sum()
     }
 
@@ -118,7 +118,7 @@ impl<'a> Scrape<'a> {
     }
 
     /// The names of the members that are absent or unreachable. Two nodes with one name must not give two series.
-    pub fn down_names(&self) -> BTreeSet<&str> {
+    pub(crate) fn down_names(&self) -> BTreeSet<&str> {
         let is_down = |member: &&Member| match member.absence {
             _ if member.id == self.status.node_id => false,
             Some(absence) => !absence.is_replaced,
@@ -129,7 +129,7 @@ impl<'a> Scrape<'a> {
     }
 
     /// The names of a member and of another one that it cannot reach, each pair once.
-    pub fn broken_links(&self) -> BTreeSet<[&str; 2]> {
+    pub(crate) fn broken_links(&self) -> BTreeSet<[&str; 2]> {
         let links = self.view.table.broken_links().into_iter();
         links.map(|link| [link.from.name.as_str(), link.to.name.as_str()]).collect()
     }

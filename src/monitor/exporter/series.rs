@@ -10,7 +10,7 @@ const POWERS: [u32; 23] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15,
 
 /// The value of one series.
 #[derive(Debug)]
-pub enum Value {
+pub(crate) enum Value {
     /// Of a counter or a gauge.
     Number(f64),
     Histogram {
@@ -63,7 +63,7 @@ impl From<&Distribution> for Value {
 }
 
 /// The histogram of the times between a miss and its fill.
-pub fn load_durations(counts: &RuleCounts) -> Value {
+pub(crate) fn load_durations(counts: &RuleCounts) -> Value {
     let costs = &counts.costs;
     let bucket = |at: usize| (ms_as_seconds(1 << at), costs[..=at].iter().sum());
     Value::Histogram {
@@ -74,41 +74,41 @@ pub fn load_durations(counts: &RuleCounts) -> Value {
     }
 }
 
-pub fn ms_as_seconds(ms: u64) -> f64 {
+pub(crate) fn ms_as_seconds(ms: u64) -> f64 {
     ms as f64 / 1e3
 }
 
-pub fn ns_as_seconds(ns: u64) -> f64 {
+pub(crate) fn ns_as_seconds(ns: u64) -> f64 {
     ns as f64 / 1e9
 }
 
 /// One series of a metric.
 #[derive(Debug)]
-pub struct Series {
+pub(crate) struct Series {
     /// The values of the labels, in the order of the metric's row.
     pub labels: Vec<String>,
     pub value: Value,
 }
 
 impl Series {
-    pub fn new(labels: impl IntoIterator<Item: ToString>, value: impl Into<Value>) -> Self {
+    pub(crate) fn new(labels: impl IntoIterator<Item: ToString>, value: impl Into<Value>) -> Self {
         Self { labels: labels.into_iter().map(|label| label.to_string()).collect(), value: value.into() }
     }
 }
 
 /// The series of a metric with one label, from pairs of that label's value and a number.
-pub fn by_label<L: ToString, V: Into<Value>>(pairs: impl IntoIterator<Item = (L, V)>) -> Vec<Series> {
+pub(crate) fn by_label<L: ToString, V: Into<Value>>(pairs: impl IntoIterator<Item = (L, V)>) -> Vec<Series> {
     pairs.into_iter().map(|(label, value)| Series::new([label], value)).collect()
 }
 
 /// The series without those histograms that have counted nothing, each of which would take about twenty lines.
-pub fn without_empty(mut all: Vec<Series>) -> Vec<Series> {
+pub(crate) fn without_empty(mut all: Vec<Series>) -> Vec<Series> {
     all.retain(|series| !matches!(series.value, Value::Histogram { count: 0, .. }));
     all
 }
 
 /// The result of a reader.
-pub trait IntoSeries {
+pub(crate) trait IntoSeries {
     fn into_series(self) -> Vec<Series>;
 }
 

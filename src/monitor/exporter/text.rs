@@ -14,7 +14,7 @@ use crate::exporter::series::{Series, Value};
 const NO_BOUND: Option<(&str, f64)> = None;
 
 /// Appends a metric with its series, ordered by their first label. Numbers sort as numbers, so database 10 follows 9.
-pub fn write_metric(page: &mut String, metric: &Metric, mut all: Vec<Series>) {
+pub(crate) fn write_metric(page: &mut String, metric: &Metric, mut all: Vec<Series>) {
     let name = metric.name;
     write_help_line(page, name, None, None, metric.help);
     write_type_line(page, name, None, None, metric.kind.name());

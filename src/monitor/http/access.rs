@@ -33,7 +33,7 @@ struct AddressGroup {
 }
 
 /// See the module.
-pub struct PageAccess {
+pub(crate) struct PageAccess {
     groups: Mutex<[AddressGroup; ADDRESS_GROUPS]>,
     hasher: RandomState,
 }
@@ -49,7 +49,7 @@ impl PageAccess {
     ///
     /// # Errors
     /// The viewer has sent credentials that do not give that right.
-    pub fn shows_names(&self, hub: &Hub, viewer: &Viewer) -> Result<bool, Refusal> {
+    pub(crate) fn shows_names(&self, hub: &Hub, viewer: &Viewer) -> Result<bool, Refusal> {
         let HttpPeer { address, local, has_certificate } = viewer.peer;
         let is_admitted =
             hub.has_client_port_for(Visitor { from: address.ip(), to: local.ip(), has_certificate });

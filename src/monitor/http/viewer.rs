@@ -10,7 +10,7 @@ use hyper::{HeaderMap, StatusCode};
 
 /// The ends of a connection to the HTTP port.
 #[derive(Clone, Copy)]
-pub struct HttpPeer {
+pub(crate) struct HttpPeer {
     pub address: SocketAddr,
     /// The address of this server.
     pub local: SocketAddr,
@@ -19,7 +19,7 @@ pub struct HttpPeer {
 }
 
 /// The sender of a request.
-pub struct Viewer {
+pub(crate) struct Viewer {
     pub peer: HttpPeer,
     /// The request names this server by a name other than `localhost`, and not by an IP address.
     pub uses_dns_name: bool,
@@ -27,14 +27,14 @@ pub struct Viewer {
 }
 
 /// The credentials of HTTP's basic authentication.
-pub struct Login {
+pub(crate) struct Login {
     pub user: String,
     pub password: Vec<u8>,
 }
 
 /// The reason why a request with credentials is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     #[error("invalid username-password pair or user is disabled")]
     WrongPassword,
     #[error("this user needs the permission to run OVERVIEW and to read all keys")]
@@ -49,7 +49,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// The status of the response.
-    pub fn status(self) -> StatusCode {
+    pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::WrongPassword | Self::NoPermission | Self::NoClientPort => StatusCode::UNAUTHORIZED,
             Self::TooManyAttempts => StatusCode::TOO_MANY_REQUESTS,
@@ -59,7 +59,7 @@ impl Refusal {
 
 impl Viewer {
     /// Reads the headers of a request from this peer. Credentials of another scheme, such as a proxy's, are ignored.
-    pub fn of(peer: HttpPeer, headers: &HeaderMap) -> Self {
+    pub(crate) fn of(peer: HttpPeer, headers: &HeaderMap) -> Self {
         let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let is_literal = host.is_some_and(|host| {
             let name = host.host().trim_matches(['[', ']']);

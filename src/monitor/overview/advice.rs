@@ -23,7 +23,7 @@ const REPEATED_MISSES_MIN: u64 = 20;
 const PLAIN_CHARACTERS: &str = ":_-./@#=+,{}|~ ";
 
 /// The advice for all nodes together.
-pub fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[PrefixRow]) -> Advice {
+pub(crate) fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[PrefixRow]) -> Advice {
     let curves: Vec<&NodeCurve> = curves.collect();
     let rules = suggest_rules(prefixes);
     let prediction = match combine(&curves) {
@@ -45,7 +45,7 @@ pub fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[Prefi
 
 /// The sentences for an advice without a curve: how full the cache is, and how many reads it has had. `total` and `hour`
 /// are those of all nodes.
-pub fn describe_use(total: &Load, hour: &Series) -> Vec<String> {
+pub(crate) fn describe_use(total: &Load, hour: &Series) -> Vec<String> {
     if total.limit_bytes == 0 {
         return Vec::new();
     }

@@ -25,7 +25,7 @@ const PRIMARY_PARAMETERS: [&str; 2] = ["replicaof", "masteruser"];
 const RULES_PARAMETER: &str = "prefix-rule";
 
 /// The present setup of this node.
-pub fn own_setup(hub: &Hub) -> Setup {
+pub(crate) fn own_setup(hub: &Hub) -> Setup {
     let config = hub.config.load();
     let snapshot = (!config.dir.is_empty()).then(|| {
         let save = &hub.persistence.status().save;
@@ -60,13 +60,13 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
 
 /// A node that has answered.
 #[derive(Clone, Copy, Debug)]
-pub struct CheckedNode<'a> {
+pub(crate) struct CheckedNode<'a> {
     pub name: &'a str,
     pub setup: &'a Setup,
 }
 
 /// Runs the checks that apply, and returns the failed ones first. A single server has no `table`.
-pub fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: u64) -> Vec<Check> {
+pub(crate) fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: u64) -> Vec<Check> {
     let results = [
         check_settings(nodes),
         check_snapshots(nodes, now_ms),
@@ -80,7 +80,7 @@ pub fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: u64) ->
 
 /// Shows the latest loss among the events, which are ordered by time. A loss is no matter of the cluster's health,
 /// because all slots are served again, and no step can undo it.
-pub fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
+pub(crate) fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
     let finding = losses::describe_recent(events, now_ms)?;
     let next_step = "See the cause with `larder events`, and write the keys again if they were no cache; \
         this notice ends after a day";

@@ -8,14 +8,14 @@ use larder_hub::stats::histogram::Distribution;
 
 /// The duration and the number of the steps of a series.
 #[derive(Clone, Copy, Debug)]
-pub struct Resolution {
+pub(crate) struct Resolution {
     pub step_ms: u64,
     steps_max: u64,
 }
 
 /// Five minutes.
-pub const RECENT: Resolution = Resolution { step_ms: 1_000, steps_max: 300 };
-pub const HOUR: Resolution = Resolution { step_ms: 10_000, steps_max: 360 };
+pub(crate) const RECENT: Resolution = Resolution { step_ms: 1_000, steps_max: 300 };
+pub(crate) const HOUR: Resolution = Resolution { step_ms: 10_000, steps_max: 360 };
 /// Steps of [`RECENT`] of which the present rates are the mean.
 const PRESENT_STEPS: usize = 3;
 /// A sum ends with the last step that all nodes have, but waits for no node that lags by more steps than this.
@@ -32,7 +32,7 @@ struct Counters {
 
 /// The history of this node.
 #[derive(Debug)]
-pub struct History {
+pub(crate) struct History {
     recent: Recorder,
     hour: Recorder,
     evictions: u64,
@@ -40,12 +40,12 @@ pub struct History {
 
 impl History {
     /// A history that begins now, before the first request.
-    pub fn new(now_ms: u64) -> Self {
+    pub(crate) fn new(now_ms: u64) -> Self {
         Self { recent: Recorder::new(RECENT, now_ms), hour: Recorder::new(HOUR, now_ms), evictions: 0 }
     }
 
     /// Records the steps that have ended. Call it just after each full second.
-    pub fn record(&mut self, hub: &Hub) {
+    pub(crate) fn record(&mut self, hub: &Hub) {
         // While a long command holds a shard, the evictions are counted in a later step.
         if let Some(removals) = hub.keyspace.removals_unless_busy() {
             self.evictions = removals.evicted;
@@ -71,16 +71,16 @@ impl History {
         self.hour.record(&counters, now_ms);
     }
 
-    pub fn recent(&self) -> &Series {
+    pub(crate) fn recent(&self) -> &Series {
         &self.recent.series
     }
 
-    pub fn hour(&self) -> &Series {
+    pub(crate) fn hour(&self) -> &Series {
         &self.hour.series
     }
 
     /// The rates and the p99 of the last seconds. The other fields are zero.
-    pub fn present_load(&self) -> Load {
+    pub(crate) fn present_load(&self) -> Load {
         let series = self.recent();
         let from = series.requests.len().saturating_sub(PRESENT_STEPS);
         let seconds = (series.requests.len() - from).max(1) as f64;
@@ -150,7 +150,7 @@ fn zeros(resolution: Resolution, first_step: u64, steps: u64) -> Series {
 }
 
 /// The sum of the series of nodes that have answered, and of `former` ones. The first one is that of this node.
-pub fn sum(resolution: Resolution, current: &[&Series], former: &[&Series]) -> Series {
+pub(crate) fn sum(resolution: Resolution, current: &[&Series], former: &[&Series]) -> Series {
     let own_end = current.first().map_or(0, |own| end_step(own));
     // Otherwise the last step would lack the nodes whose report is a moment older.
     let ends = current.iter().map(|series| end_step(series));

@@ -22,7 +22,7 @@ use larder_hub::overview::report::Report;
 const FORMER_REPORTS_MAX: usize = 32;
 
 /// The part of an overview that the collecting node knows without any report.
-pub struct OwnView<'a> {
+pub(crate) struct OwnView<'a> {
     pub health: Health,
     pub connect: Connect,
     /// Host and port for clients.
@@ -38,7 +38,7 @@ pub struct OwnView<'a> {
 
 /// The latest report of each process that this node has asked.
 #[derive(Debug, Default)]
-pub struct Reports {
+pub(crate) struct Reports {
     /// Those of the last round. The first one is that of this node.
     current: Vec<Arc<Report>>,
     /// The oldest first.
@@ -47,7 +47,7 @@ pub struct Reports {
 
 impl Reports {
     /// Takes the reports of a new round: that of this node, and those of the other nodes that have answered.
-    pub fn update(&mut self, own: Arc<Report>, others: &[Arc<Report>]) {
+    pub(crate) fn update(&mut self, own: Arc<Report>, others: &[Arc<Report>]) {
         self.former.append(&mut self.current);
         self.current.push(own);
         self.current.extend_from_slice(others);
@@ -56,7 +56,7 @@ impl Reports {
     }
 
     /// The overview of the last round, with all names.
-    pub fn merge(&self, view: OwnView<'_>) -> Overview {
+    pub(crate) fn merge(&self, view: OwnView<'_>) -> Overview {
         let current: Vec<&Report> = self.current.iter().map(Arc::as_ref).collect();
         let former: Vec<&Report> = self.former.iter().map(Arc::as_ref).collect();
         let sum_series = |resolution, series_of: fn(&Report) -> &Series| {

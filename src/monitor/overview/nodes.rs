@@ -8,7 +8,7 @@ use larder_hub::overview::model::{Condition, DatabaseRow, NodeRow, SlotRun};
 use larder_hub::overview::report::Report;
 
 /// The inputs for the rows of the members.
-pub struct ClusterSources<'a> {
+pub(crate) struct ClusterSources<'a> {
     pub table: &'a SlotTable,
     pub leader: Option<NodeId>,
     /// The reports of the nodes that have answered.
@@ -20,7 +20,7 @@ pub struct ClusterSources<'a> {
 }
 
 /// The row of a node by its own report.
-pub fn reported_row(report: &Report) -> NodeRow {
+pub(crate) fn reported_row(report: &Report) -> NodeRow {
     NodeRow {
         name: report.name.clone(),
         zone: report.zone.clone(),
@@ -34,7 +34,7 @@ pub fn reported_row(report: &Report) -> NodeRow {
 }
 
 /// The row of a member.
-pub fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeRow {
+pub(crate) fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeRow {
     let table = sources.table;
     let known = match sources.current.iter().find(|report| report.id == member.id) {
         Some(report) => reported_row(report),
@@ -92,14 +92,14 @@ fn awaited_by_table(member: &Member, slots: u32, sources: &ClusterSources<'_>) -
 }
 
 /// The owners and targets of the slots.
-pub struct Layout<'a> {
+pub(crate) struct Layout<'a> {
     table: &'a SlotTable,
     /// The position in the rows of each member of the table.
     positions: Vec<Option<usize>>,
 }
 
 impl<'a> Layout<'a> {
-    pub fn new(table: &'a SlotTable, rows: &[NodeRow]) -> Self {
+    pub(crate) fn new(table: &'a SlotTable, rows: &[NodeRow]) -> Self {
         let position = |member: &Member| {
             let id = member.id.to_string();
             rows.iter().position(|row| row.id == id)
@@ -108,7 +108,7 @@ impl<'a> Layout<'a> {
     }
 
     /// The runs of the hash slots. Before the bootstrap, there is one without an owner.
-    pub fn slot_runs(&self) -> Vec<SlotRun> {
+    pub(crate) fn slot_runs(&self) -> Vec<SlotRun> {
         let mut runs: Vec<SlotRun> = Vec::new();
         for run in self.table.hash_ranges().iter().map(|range| self.run_of(range)) {
             match runs.last_mut() {
@@ -122,7 +122,7 @@ impl<'a> Layout<'a> {
         runs
     }
 
-    pub fn databases(&self) -> Vec<DatabaseRow> {
+    pub(crate) fn databases(&self) -> Vec<DatabaseRow> {
         let mut rows = Vec::new();
         for slot in self.table.used_databases().iter() {
             if let Some(range) = self.table.range_containing(slot.number()) {

@@ -13,7 +13,7 @@ use larder_hub::overview::model::{Condition, Load, SlowCommand};
 use larder_hub::overview::report::Report;
 
 /// The present report. It takes no lock of a shard.
-pub fn own_report(hub: &Hub, history: &History, clients: &mut ClientRates, usage: KeyUsage) -> Report {
+pub(crate) fn own_report(hub: &Hub, history: &History, clients: &mut ClientRates, usage: KeyUsage) -> Report {
     let name = hub.node_name();
     let (condition, waits_for) = condition(hub);
     Report {

@@ -16,7 +16,7 @@ const DESCRIBED_ROWS_MAX: usize = 5;
 const VAIN_WAITS_MIN: u64 = 20;
 
 /// The rows of this node.
-pub fn own_rows(hub: &Hub) -> Vec<WaitRow> {
+pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
     let rules = hub.rules.load();
     let mut rows = Vec::new();
     for waits in hub.key_shapes.prefixes(hub.clock.wall_ms()) {
@@ -36,7 +36,7 @@ pub fn own_rows(hub: &Hub) -> Vec<WaitRow> {
 }
 
 /// The sums of the rows of all nodes, those with the longest waits in vain first.
-pub fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow> {
+pub(crate) fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow> {
     let mut sums: BTreeMap<(usize, &str), WaitRow> = BTreeMap::new();
     for row in rows {
         let empty = || WaitRow { prefix: row.prefix.clone(), db: row.db, ..WaitRow::default() };
@@ -57,7 +57,7 @@ pub fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow> {
 }
 
 /// Adds the prefixes with waits in vain or stopped shapes to the advice.
-pub fn add_advice(advice: &mut Advice, rows: &[WaitRow]) {
+pub(crate) fn add_advice(advice: &mut Advice, rows: &[WaitRow]) {
     let costly = rows.iter().filter(|row| row.vain_waits > 0 || !row.stopped_shapes.is_empty());
     for row in costly.take(DESCRIBED_ROWS_MAX) {
         advice.waits.push(describe(row));

@@ -13,7 +13,7 @@ use larder_cluster::slot_table::{ChangeError, TableChange};
 use larder_hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
 
 /// Performs each request in a task of its own, as a drain takes long and can be cancelled.
-pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingAdminRequest>) {
+pub(crate) async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingAdminRequest>) {
     while let Some((request, outcome)) = requests.recv().await {
         let node = Arc::clone(&node);
         tokio::spawn(async move {

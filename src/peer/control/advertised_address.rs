@@ -42,7 +42,7 @@ pub async fn detect(net: &dyn Net, resolver: &dyn Resolver, seeds: &[Seed]) -> O
 }
 
 /// Changes the advertised address when the local one has changed and other nodes are reachable from it.
-pub async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
+pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
     // A candidate, and the end of the lease when it was found.
     let mut found: Option<(IpAddr, u64)> = None;
     loop {

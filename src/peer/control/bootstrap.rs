@@ -33,15 +33,15 @@ use larder_raft::ConsensusError;
 const TICK_MS: u64 = 100;
 
 /// A bootstrap message with its sender.
-pub type ReceivedBootstrapMessage = (SenderIdentity, BootstrapMessage);
+pub(crate) type ReceivedBootstrapMessage = (SenderIdentity, BootstrapMessage);
 
 /// Identity of a message's sender, as its connection has proved it.
-pub fn sender_identity(from: &PeerHello) -> SenderIdentity {
+pub(crate) fn sender_identity(from: &PeerHello) -> SenderIdentity {
     SenderIdentity { id: from.node_id, incarnation: from.incarnation, address: from.peer_addr }
 }
 
 /// Arguments of [`run`].
-pub struct BootstrapContext {
+pub(crate) struct BootstrapContext {
     pub node: Arc<Node>,
     /// The cluster of an earlier process of this node.
     pub known_cluster: Option<ClusterId>,
@@ -55,7 +55,7 @@ pub struct BootstrapContext {
 
 /// Reason that a node cannot continue its bootstrap.
 #[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
+pub(crate) enum BootstrapError {
     #[error("cannot bootstrap the cluster: {0}")]
     File(BootstrapFileError),
     #[error("cannot bootstrap the cluster: {0}")]
@@ -78,7 +78,7 @@ impl From<ConsensusError> for BootstrapError {
 ///
 /// # Errors
 /// A file in the data directory cannot be read or written.
-pub async fn run(mut context: BootstrapContext) -> Result<(), BootstrapError> {
+pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapError> {
     let node = Arc::clone(&context.node);
     let member = node.local().properties();
     let settings = bootstrap::BootstrapConfig {
@@ -253,7 +253,7 @@ fn set_status_reason(context: &BootstrapContext, mut reason: String) {
 const KNOWN_CLUSTER_HINT: &str = "; without its data directory this node would join any cluster";
 
 /// Reason of a node that knows its cluster and reaches no leader.
-pub fn no_leader_reason(cluster: ClusterId) -> String {
+pub(crate) fn no_leader_reason(cluster: ClusterId) -> String {
     format!("looking for the leader of the cluster {cluster}{KNOWN_CLUSTER_HINT}")
 }
 
@@ -276,7 +276,7 @@ async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
 }
 
 /// Converts gossip metadata to a member of the slot table.
-pub fn to_member(peer: &PeerMetadata) -> Member {
+fn to_member(peer: &PeerMetadata) -> Member {
     Member {
         name: peer.metadata.name.clone(),
         client_address: ClientAddress {

@@ -24,7 +24,7 @@ pub enum BootstrapFileError {
 ///
 /// # Errors
 /// The file cannot be read or is invalid.
-pub fn load_promise(dir: Option<&Path>) -> Result<PersistedState, BootstrapFileError> {
+pub(crate) fn load_promise(dir: Option<&Path>) -> Result<PersistedState, BootstrapFileError> {
     let Some((path, bytes)) = read_file(dir, PROMISE_FILE)? else { return Ok(PersistedState::default()) };
     postcard::from_bytes(&bytes).map_err(|_| BootstrapFileError::Invalid(path))
 }
@@ -33,7 +33,7 @@ pub fn load_promise(dir: Option<&Path>) -> Result<PersistedState, BootstrapFileE
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn save_promise(dir: Option<&Path>, promise: PersistedState) -> Result<(), BootstrapFileError> {
+pub(crate) fn save_promise(dir: Option<&Path>, promise: PersistedState) -> Result<(), BootstrapFileError> {
     write_file(dir, PROMISE_FILE, || postcard::to_allocvec(&promise).map_err(io::Error::other))
 }
 
@@ -41,7 +41,7 @@ pub fn save_promise(dir: Option<&Path>, promise: PersistedState) -> Result<(), B
 ///
 /// # Errors
 /// The file cannot be read or is invalid.
-pub fn load_cluster_id(dir: Option<&Path>) -> Result<Option<ClusterId>, BootstrapFileError> {
+pub(crate) fn load_cluster_id(dir: Option<&Path>) -> Result<Option<ClusterId>, BootstrapFileError> {
     let Some((path, bytes)) = read_file(dir, CLUSTER_FILE)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
     match u128::from_str_radix(text.trim(), 16) {
@@ -54,7 +54,7 @@ pub fn load_cluster_id(dir: Option<&Path>) -> Result<Option<ClusterId>, Bootstra
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn save_cluster_id(dir: Option<&Path>, cluster: ClusterId) -> Result<(), BootstrapFileError> {
+pub(crate) fn save_cluster_id(dir: Option<&Path>, cluster: ClusterId) -> Result<(), BootstrapFileError> {
     write_file(dir, CLUSTER_FILE, || Ok(format!("{cluster}\n").into_bytes()))
 }
 

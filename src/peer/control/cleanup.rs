@@ -15,7 +15,7 @@ const PAUSE_MS: u64 = 1;
 const STEPS_PER_PAUSE: usize = 4;
 
 /// Purges stale keys whenever there are any.
-pub async fn purge_dirty_slots(ownership: Arc<SlotOwnership>) {
+pub(crate) async fn purge_dirty_slots(ownership: Arc<SlotOwnership>) {
     loop {
         ownership.wait_for_dirty_slots().await;
         let mut steps = 0;

@@ -26,7 +26,7 @@ const VOTER_CHECK_MS: u64 = 500;
 const DEPARTED_INFORMED_MS: u64 = 10_000;
 
 /// Runs the control loop. It is idle while another node leads.
-pub async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     let mut table = node.consensus().table();
     let mut voters_at_ns = 0;
     let mut was_leader = false;
@@ -85,7 +85,7 @@ pub(super) fn configured_grace(node: &Node) -> Grace {
 
 /// Installs each committed slot table. The leader also sends it to all members, and for `DEPARTED_INFORMED_MS` to
 /// those that have left on request. Their last clients would otherwise read outdated slots from them.
-pub async fn broadcast_table(node: Arc<Node>) {
+pub(crate) async fn broadcast_table(node: Arc<Node>) {
     let mut agreed = node.consensus().table();
     let mut draining = Vec::new();
     let mut departed = Vec::new();

@@ -14,7 +14,7 @@ use larder_hub::cluster::AdminError;
 const ATTEMPTS_MAX: usize = 20;
 
 /// Places the databases for which commands wait. These commands repeat their request until their time is over.
-pub async fn place_requested(node: Arc<Node>) {
+pub(crate) async fn place_requested(node: Arc<Node>) {
     loop {
         for slot in node.hub().cluster.requested_placements().await.iter() {
             if let Err(error) = place(&node, slot, None).await {
@@ -25,7 +25,7 @@ pub async fn place_requested(node: Arc<Node>) {
 }
 
 /// Makes a member the target of a database. An unused database is placed there.
-pub async fn move_to(node: &Node, slot: Slot, to: NodeId) -> Result<(), AdminError> {
+pub(crate) async fn move_to(node: &Node, slot: Slot, to: NodeId) -> Result<(), AdminError> {
     place(node, slot, Some(to)).await?;
     match node.tables().submit(TableChange::MoveDatabase { slot: slot.number(), to }).await {
         Ok(version) => node.tables().wait_for_version(version).await,

@@ -39,7 +39,7 @@ const REJOIN_MS: u64 = DEMOTION_TIMEOUT_MS + 5_000;
 const SUBMIT_RETRY_MS: u64 = 5_000;
 
 /// Starts the drain of a member. An absent one is forgotten, and the slots that wait for it start empty.
-pub async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
+pub(crate) async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
     let table = node.ownership().table();
     let member = table.member(id).ok_or(AdminError::NotAMember)?;
     if !table.has_successor_for(id) {
@@ -55,7 +55,7 @@ pub async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
 }
 
 /// Departs for the requested shutdown, with this state. Returns early if the shutdown is aborted.
-pub async fn shut_down(node: &Arc<Node>, state: MembershipState) {
+pub(crate) async fn shut_down(node: &Arc<Node>, state: MembershipState) {
     let hub = node.hub();
     let deadline_ms = node.now_ms() + hub.config.load().cluster_drain_timeout * 1_000;
     let mut departed = node.local().departed();
@@ -181,7 +181,7 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
 
 /// Cancels the drain of a node, which gets its share of the slots again. If this node has left already, it
 /// joins again.
-pub async fn undrain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
+pub(crate) async fn undrain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
     if id != node.id() {
         let member = node.ownership().table().member(id).ok_or(AdminError::NotAMember)?.process();
         return submit_state(node, member, MembershipState::Active).await.map(drop);
@@ -249,7 +249,7 @@ fn is_superseded(node: &Arc<Node>) -> bool {
 
 /// Leaves the cluster after a drain, when this node has no slots and its [`Linger`] is over. After `CLUSTER UNDRAIN`
 /// the node may join and drain again.
-pub async fn leave_when_drained(node: Arc<Node>) {
+pub(crate) async fn leave_when_drained(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut linger = None;
     let mut deadline_ms = None;

@@ -38,7 +38,7 @@ enum Succession {
 }
 
 /// The member with the id of a process, unless it is that process.
-pub fn other_process(table: &SlotTable, process: NodeProcess) -> Option<&Member> {
+pub(crate) fn other_process(table: &SlotTable, process: NodeProcess) -> Option<&Member> {
     table.member(process.id).filter(|member| member.incarnation != process.incarnation)
 }
 
@@ -55,7 +55,7 @@ async fn succession(node: &Node, member: &Member, process: NodeProcess) -> Succe
 }
 
 /// Whether a process may speak for its node.
-pub async fn is_admitted(node: &Node, process: NodeProcess) -> bool {
+pub(crate) async fn is_admitted(node: &Node, process: NodeProcess) -> bool {
     let table = node.ownership().table();
     match other_process(&table, process) {
         Some(member) if member.is_present() || member.incarnation > process.incarnation => {
@@ -66,7 +66,7 @@ pub async fn is_admitted(node: &Node, process: NodeProcess) -> bool {
 }
 
 /// Decides on a connection of the process at `address`. A refused one gets the slot table, which shows it the reason.
-pub async fn admit(node: Arc<Node>, process: NodeProcess, address: SocketAddr) -> bool {
+pub(crate) async fn admit(node: Arc<Node>, process: NodeProcess, address: SocketAddr) -> bool {
     let is_admitted = is_admitted(&node, process).await;
     if !is_admitted && let Ok(table) = postcard::to_allocvec(&*node.ownership().table()) {
         let update = message::encode(&RpcRequest::TableUpdate, &table);
@@ -76,7 +76,7 @@ pub async fn admit(node: Arc<Node>, process: NodeProcess, address: SocketAddr) -
 }
 
 /// Allows this process to take the place of its predecessor in the slot table, or ends it with the reason.
-pub async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     loop {
         let table = Arc::clone(&tables.borrow_and_update());

@@ -19,15 +19,15 @@
 
 pub(super) mod admin;
 pub mod advertised_address;
-pub mod bootstrap;
+pub(crate) mod bootstrap;
 pub(super) mod bootstrap_files;
 pub(super) mod cleanup;
-pub mod controller;
+pub(crate) mod controller;
 pub(super) mod databases;
 pub(super) mod departure;
 pub(super) mod doubles;
 mod linger;
 pub(super) mod reconnect;
-pub mod recovery;
+pub(crate) mod recovery;
 pub(super) mod registration;
 pub(super) mod status;

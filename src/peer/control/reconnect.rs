@@ -15,7 +15,7 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 
 /// Contacts lost members periodically.
-pub async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     for round in 0.. {
         tick::within_ms(GOSSIP_SEED_PERIOD_MS).await;
         let table = node.ownership().table();

@@ -45,7 +45,7 @@ const RETRY_MS: u64 = 50;
 
 /// Leaves the Raft group of an earlier generation when a later one is known. This node never votes in the
 /// earlier one again.
-pub async fn fence_old_generation(consensus: Consensus, ownership: Arc<SlotOwnership>) {
+pub(crate) async fn fence_old_generation(consensus: Consensus, ownership: Arc<SlotOwnership>) {
     let mut tables = ownership.subscribe();
     loop {
         let generation = tables.borrow_and_update().generation;
@@ -62,7 +62,7 @@ pub async fn fence_old_generation(consensus: Consensus, ownership: Arc<SlotOwner
 ///
 /// Asks all members, unless a recovery is impossible. A member that does not respond within
 /// `response_timeout` is skipped.
-pub async fn is_newest_generation(node: &Arc<Node>, table: &SlotTable) -> bool {
+pub(crate) async fn is_newest_generation(node: &Arc<Node>, table: &SlotTable) -> bool {
     let leased_until_ns = node.hub().cluster.router.lease_until_ns();
     // The last lease was requested less than two lease lengths ago.
     let is_seamless = node.clock().boot_ns() < leased_until_ns.saturating_add(node.local().lease_ns());
@@ -111,7 +111,11 @@ async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
 }
 
 /// Handles the table of a new leader. Responds with this node's table if that is of a later generation.
-pub fn handle_announcement(node: &Arc<Node>, leader: NodeId, payload: &[u8]) -> (RpcResponse, Vec<u8>) {
+pub(crate) fn handle_announcement(
+    node: &Arc<Node>,
+    leader: NodeId,
+    payload: &[u8],
+) -> (RpcResponse, Vec<u8>) {
     let Some(table) = decode_table(payload) else { return (RpcResponse::Malformed, Vec::new()) };
     let newest = node.ownership().table();
     if newest.generation > table.generation {
@@ -127,7 +131,7 @@ pub fn handle_announcement(node: &Arc<Node>, leader: NodeId, payload: &[u8]) -> 
 /// # Errors
 /// There is a leader, another node has recovered the cluster, or this node has no table or cannot write its
 /// state.
-pub async fn recover(node: &Arc<Node>) -> Result<(), AdminError> {
+pub(crate) async fn recover(node: &Arc<Node>) -> Result<(), AdminError> {
     let before = node.ownership().table();
     if !before.cluster.is_bootstrapped() || node.local().has_left() {
         return Err(AdminError::NotAMember);

@@ -21,7 +21,7 @@ use larder_cluster::slot_table::{ChangeError, Member, TableChange, TableVersion}
 const CHECK_MS: u64 = 1_000;
 
 /// Keeps this process and its current properties in the slot table.
-pub async fn register(node: Arc<Node>) {
+pub(crate) async fn register(node: Arc<Node>) {
     let local = node.local();
     let mut load = None;
     loop {
@@ -69,7 +69,7 @@ fn weight_for_hash_slots(node: &Node, load: &mut DatabaseLoad, weight: u64) -> u
 }
 
 /// Takes over the addresses that gossip finds, and fetches a slot table that another node announces as newer.
-pub async fn track_peers(node: Arc<Node>) {
+pub(crate) async fn track_peers(node: Arc<Node>) {
     let mut view = node.gossip().view();
     loop {
         let current = view.borrow_and_update().clone();

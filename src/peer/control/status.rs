@@ -32,7 +32,7 @@ const STALL_MS: u64 = 30_000;
 const MEMORY_PERIOD_MS: u64 = 1_000;
 
 /// Updates the status periodically. `queues` hold published messages that wait for their connection.
-pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
+pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
     let mut memory_at_ns = 0;
     let mut readiness = Readiness::default();

@@ -17,7 +17,7 @@ use larder_base::limits::{CLUSTER_NODES_MAX, GOSSIP_BLOCKS_MAX, GOSSIP_MESSAGE_M
 /// First byte of a gossip message. Other messages on the same connections have another one.
 pub const GOSSIP_TAG: u8 = b'G';
 /// Length of a node's name in gossip: the first digits of its id. Address and incarnation complete it.
-pub const ID_PREFIX_DIGITS: usize = 8;
+pub(crate) const ID_PREFIX_DIGITS: usize = 8;
 
 /// Magic number and version of chitchat's format, the same in each message.
 const CHITCHAT_HEADER: [u8; 3] = [0x53, 0xb0, 0];
@@ -35,7 +35,7 @@ pub fn is_syn(message: &ChitchatMessage) -> bool {
 }
 
 /// Whether `message` ends an exchange without any news. No node waits for it.
-pub fn is_empty_ack(message: &ChitchatMessage) -> bool {
+pub(crate) fn is_empty_ack(message: &ChitchatMessage) -> bool {
     *message == ChitchatMessage::Ack { delta: Default::default() }
 }
 

@@ -72,7 +72,7 @@ pub struct MembershipView {
 
 impl MembershipView {
     /// The nodes that are considered alive.
-    pub fn alive(&self) -> impl Iterator<Item = &PeerMetadata> {
+    pub(crate) fn alive(&self) -> impl Iterator<Item = &PeerMetadata> {
         self.peers.values().filter(|peer| peer.alive)
     }
 }
@@ -163,12 +163,12 @@ impl Gossip {
 
     /// Sets a new address for this node. The address is part of its name in gossip, so chitchat restarts.
     /// Restarts are limited to `RESTARTS_MAX`.
-    pub fn change_address(&self, addr: SocketAddr) {
+    pub(crate) fn change_address(&self, addr: SocketAddr) {
         self.shared.peer_addr.send_if_modified(|known| std::mem::replace(known, addr) != addr);
     }
 
     /// Contacts the node at `addr` soon. Dropped when many contacts are queued.
-    pub fn contact(&self, addr: SocketAddr) {
+    pub(crate) fn contact(&self, addr: SocketAddr) {
         // A full queue means that enough other nodes are being contacted.
         let _ = self.shared.contacts.try_send(addr);
     }

@@ -12,7 +12,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_resolver::proto::rr::RData;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -23,7 +22,7 @@ use larder_base::limits::{
     PEER_LOG_PERIOD_MS, SEED_ADDRESSES_MAX, SEEDS_BACKOFF_MS, SEEDS_JOINED_MS, SEEDS_JOINING_MS, SEEDS_MAX,
     SEEDS_RESOLVE_MS,
 };
-use larder_client::dns::new_resolver;
+use larder_client::dns;
 
 /// An entry of `cluster-seeds`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,12 +118,9 @@ pub struct SystemResolver;
 impl Resolver for SystemResolver {
     fn resolve_host<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
         Box::pin(async move {
-            let found = new_resolver()
-                .map_err(ResolveError::failed)?
-                .lookup_ip(name)
-                .await
-                .map_err(ResolveError::failed)?;
-            Ok(found.iter().take(SEED_ADDRESSES_MAX).collect())
+            let mut found = dns::resolve_host(name).await.map_err(ResolveError::failed)?;
+            found.truncate(SEED_ADDRESSES_MAX);
+            Ok(found)
         })
     }
 
@@ -133,16 +129,9 @@ impl Resolver for SystemResolver {
         name: &'a str,
     ) -> BoxFuture<'a, Result<Vec<(String, u16)>, ResolveError>> {
         Box::pin(async move {
-            let found = new_resolver()
-                .map_err(ResolveError::failed)?
-                .srv_lookup(name)
-                .await
-                .map_err(ResolveError::failed)?;
-            let target = |data: &RData| match data {
-                RData::SRV(service) => Some((service.target.to_utf8(), service.port)),
-                _ => None,
-            };
-            Ok(found.answers().iter().filter_map(|record| target(&record.data)).take(SEEDS_MAX).collect())
+            let mut found = dns::resolve_service(name).await.map_err(ResolveError::failed)?;
+            found.truncate(SEEDS_MAX);
+            Ok(found)
         })
     }
 }

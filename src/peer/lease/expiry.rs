@@ -20,7 +20,7 @@ use larder_hub::cluster::counters::increment;
 const CHECK_MS: u64 = tick::TICK_MS;
 
 /// Notifies clients each time that the lease of `process` (id and incarnation) expires while it is a member.
-pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodeProcess) {
+pub(crate) async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodeProcess) {
     let mut lease = LeaseWatch::default();
     loop {
         let now_ns = hub.clock.boot_ns();

@@ -137,7 +137,7 @@ impl LeaseGrantor {
     }
 
     /// Starts or resumes a leadership. Each member may still hold a lease of the previous one.
-    pub fn begin_leadership(&self, leadership: LeaderTerm, table: &Arc<SlotTable>) {
+    pub(crate) fn begin_leadership(&self, leadership: LeaderTerm, table: &Arc<SlotTable>) {
         let now_ns = self.clock.boot_ns();
         match &mut *self.leadership.lock() {
             Some(current) if current.generation_and_term == leadership => {
@@ -154,7 +154,7 @@ impl LeaseGrantor {
     }
 
     /// Confirms the leadership if no lease request did so recently, so that dead members can be detected.
-    pub async fn confirm_leadership(&self) {
+    pub(crate) async fn confirm_leadership(&self) {
         let requested_ns = self.clock.boot_ns();
         let is_outdated =
             |current: &Leadership| requested_ns.saturating_sub(current.confirmed_at_ns) > self.lease_ns / 4;
@@ -180,7 +180,7 @@ impl LeaseGrantor {
 
     /// Returns the members whose leases have certainly expired although they could have renewed them. They
     /// get no further lease.
-    pub async fn expire(&self, table: &Arc<SlotTable>) -> Vec<Member> {
+    pub(crate) async fn expire(&self, table: &Arc<SlotTable>) -> Vec<Member> {
         let checked_ns = self.clock.boot_ns();
         let has_expired = match self.leadership.lock().as_mut() {
             Some(current) => {
@@ -226,7 +226,7 @@ impl LeaseGrantor {
     }
 
     /// Grants or refuses a lease. The response includes the current table if the requester has another one.
-    pub async fn grant(&self, request: LeaseRequest) -> (RpcResponse, Option<Arc<SlotTable>>) {
+    pub(crate) async fn grant(&self, request: LeaseRequest) -> (RpcResponse, Option<Arc<SlotTable>>) {
         let requested_ns = self.clock.boot_ns();
         if self.consensus.status().borrow().leader != Some(request.id) {
             self.heard_ns.store(requested_ns, Ordering::Relaxed);
@@ -268,7 +268,7 @@ impl LeaseGrantor {
 }
 
 /// Generation and term of the current leadership, of whichever node.
-pub fn generation_and_term(consensus: &Consensus) -> LeaderTerm {
+pub(crate) fn generation_and_term(consensus: &Consensus) -> LeaderTerm {
     let status = consensus.status();
     let status = status.borrow();
     LeaderTerm { generation: status.generation, term: status.term }

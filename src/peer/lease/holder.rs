@@ -46,7 +46,7 @@ impl RenewalPath {
 }
 
 /// Renews the lease as long as the node runs.
-pub async fn renew_forever(node: Arc<Node>) {
+pub(crate) async fn renew_forever(node: Arc<Node>) {
     let lease = Duration::from_nanos(node.local().lease_ns());
     let mut attempts = JoinSet::new();
     let mut redundant_rounds = 0_u32;

@@ -6,5 +6,5 @@
 //! - `expiry`: notifies clients when this node's lease has expired
 
 pub(super) mod expiry;
-pub mod grantor;
-pub mod holder;
+pub(crate) mod grantor;
+pub(crate) mod holder;

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use larder_base::slot::Slot;
 
 /// Length of a part without its changes.
-pub const PART_HEAD_BYTES: usize = 14;
+pub(crate) const PART_HEAD_BYTES: usize = 14;
 /// Length of a change without its records.
 const CHANGE_HEAD_BYTES: usize = 6;
 /// Buffered bytes of a [`PartialUnit`] from which the complete changes among them become a chunk.
@@ -45,7 +45,7 @@ impl<'a> BlockPart<'a> {
     }
 
     /// The first bytes of the part, for changes that are in their place already.
-    pub fn head(&self) -> [u8; PART_HEAD_BYTES] {
+    pub(crate) fn head(&self) -> [u8; PART_HEAD_BYTES] {
         let mut head = [0; PART_HEAD_BYTES];
         head[0] = self.shard;
         head[1] = u8::from(self.ends_unit);
@@ -69,7 +69,7 @@ impl<'a> BlockPart<'a> {
 /// The changes of a unit that arrives in several parts. They are kept in chunks, because growing one buffer would
 /// copy the whole unit.
 #[derive(Debug, Default)]
-pub struct PartialUnit {
+pub(crate) struct PartialUnit {
     /// Each has whole changes only.
     chunks: Vec<Bytes>,
     rest: Vec<u8>,
@@ -78,12 +78,12 @@ pub struct PartialUnit {
 
 impl PartialUnit {
     /// Length of all changes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Appends the changes of a part.
-    pub fn push(&mut self, part: &[u8]) {
+    pub(crate) fn push(&mut self, part: &[u8]) {
         self.bytes += part.len();
         self.rest.extend_from_slice(part);
         if self.rest.len() >= CHUNK_BYTES {
@@ -97,7 +97,7 @@ impl PartialUnit {
     }
 
     /// The changes in chunks. Only the last one can be malformed.
-    pub fn into_chunks(mut self) -> Vec<Bytes> {
+    pub(crate) fn into_chunks(mut self) -> Vec<Bytes> {
         if !self.rest.is_empty() {
             self.chunks.push(self.rest.into());
         }

@@ -23,7 +23,7 @@ const SLOTS_MAX: usize = 512;
 const KEYS_MAX: usize = 32_768;
 
 /// Seed of the digests that a primary asks for. It differs between processes, so no collision lasts.
-pub fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
+pub(crate) fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
     of_bytes(incarnation, 0, &id.0)
 }
 
@@ -46,12 +46,12 @@ pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
 }
 
 /// The slots that are compared in samples.
-pub fn sampled_slots(hub: &Hub, slots: &SlotSet) -> SlotSet {
+pub(crate) fn sampled_slots(hub: &Hub, slots: &SlotSet) -> SlotSet {
     slots.iter().filter(|slot| !slot.is_hash_slot() || cost(hub, *slot) > SMALL_SLOT_KEYS_MAX).collect()
 }
 
 /// The first slots of `left` that fit into one comparison.
-pub fn next_slots(hub: &Hub, left: &SlotSet) -> SlotSet {
+pub(crate) fn next_slots(hub: &Hub, left: &SlotSet) -> SlotSet {
     let mut slots = SlotSet::default();
     let mut keys = 0;
     for slot in left.iter().take(SLOTS_MAX) {
@@ -75,7 +75,7 @@ fn cost(hub: &Hub, slot: Slot) -> usize {
 }
 
 /// The checksum of each slot. It is meaningless for a slot that changes during the call.
-pub async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
+pub(crate) async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
     let mut sums = Vec::new();
     for slot in slots.iter().collect::<Vec<Slot>>() {
         let checksum = SlotChecksum::new(hub.keyspace.shard_map().slot_in_shard(slot), seed);
@@ -101,7 +101,7 @@ pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) 
 }
 
 /// Appends the names of the next keys of a slot. Returns the position of the next sample, or `None` at the slot's end.
-pub async fn sample_keys(
+pub(crate) async fn sample_keys(
     hub: &Hub,
     slot: Slot,
     from: ScanPosition,
@@ -112,7 +112,7 @@ pub async fn sample_keys(
 }
 
 /// Runs `with` under the lock of a slot's shard, once no long command holds it.
-pub async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db) -> R) -> R {
+pub(crate) async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db) -> R) -> R {
     loop {
         if let Some(mut shard) = hub.keyspace.try_lock_for(hub.keyspace.shard_map().shard_of(slot), LOCK_WAIT)
         {

@@ -29,12 +29,12 @@ const RECENT_MS: u64 = 300_000;
 const REPAIR_PERIOD_MS: u64 = 250;
 
 /// Watches the wall clock and repairs copies, as long as the node runs.
-pub async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     tokio::join!(biased; announce_steps(&node), repair_copies(&node));
 }
 
 /// Whether the copies at a replica may differ from the slots of this node because of a step.
-pub fn is_recent(node: &Node, replica: NodeProcess) -> bool {
+pub(crate) fn is_recent(node: &Node, replica: NodeProcess) -> bool {
     recent_steps(node, replica) != [0, 0]
 }
 

@@ -21,7 +21,7 @@ const LOG_PERIOD_MS: u64 = 60_000;
 
 /// State of the copies to one replica. Times are those of the monotonic clock.
 #[derive(Default)]
-pub struct CopyBatches {
+pub(crate) struct CopyBatches {
     current: SlotSet,
     /// Size of the next batch, if one has failed.
     slots_max: Option<usize>,
@@ -33,12 +33,12 @@ pub struct CopyBatches {
 
 impl CopyBatches {
     /// The slots that are being copied.
-    pub fn current(&self) -> &SlotSet {
+    pub(crate) fn current(&self) -> &SlotSet {
         &self.current
     }
 
     /// Chooses the next batch among the `missing` slots; `None` if it must wait.
-    pub fn begin(&mut self, keyspace: &Keyspace, missing: &SlotSet, now_ns: u64) -> Option<SlotSet> {
+    pub(crate) fn begin(&mut self, keyspace: &Keyspace, missing: &SlotSet, now_ns: u64) -> Option<SlotSet> {
         if now_ns < self.next_ns || !self.current.is_empty() || missing.is_empty() {
             return None;
         }
@@ -72,7 +72,7 @@ impl CopyBatches {
     }
 
     /// Records the result of the current batch.
-    pub fn end(&mut self, to: NodeId, result: Result<(), TransferError>, now_ns: u64) {
+    pub(crate) fn end(&mut self, to: NodeId, result: Result<(), TransferError>, now_ns: u64) {
         let slots = std::mem::take(&mut self.current);
         match result {
             Ok(()) => self.slots_max = self.slots_max.map(|max| (2 * max).min(BATCH_SLOTS_MAX)),
@@ -94,7 +94,7 @@ impl CopyBatches {
     }
 
     /// Records that the replica has lost copies. It may be too slow for the writes, and copies would not help.
-    pub fn note_loss(&mut self, now_ns: u64) {
+    pub(crate) fn note_loss(&mut self, now_ns: u64) {
         self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
     }
 }

@@ -63,7 +63,7 @@ const SCRIPT_WAIT_MS: u64 = 20;
 const RETRY_MS: u64 = 1;
 
 /// A first copy in progress. If it is dropped before it has joined the stream, the other node drops its part.
-pub struct FirstCopy<'a> {
+pub(crate) struct FirstCopy<'a> {
     node: &'a Node,
     to: NodeProcess,
     slots: SlotSet,
@@ -87,7 +87,11 @@ impl<'a> FirstCopy<'a> {
     ///
     /// # Errors
     /// The node is unreachable or full, or the slots have another owner.
-    pub async fn begin(node: &'a Node, to: NodeProcess, slots: SlotSet) -> Result<Self, TransferError> {
+    pub(crate) async fn begin(
+        node: &'a Node,
+        to: NodeProcess,
+        slots: SlotSet,
+    ) -> Result<Self, TransferError> {
         let streams = node.streams();
         let table = node.ownership().table();
         let turn = streams.copy_turn(to.id).lock_owned().await;
@@ -135,7 +139,7 @@ impl<'a> FirstCopy<'a> {
     ///
     /// # Errors
     /// A message failed, or clients write too fast.
-    pub async fn send(mut self) -> Result<(), TransferError> {
+    pub(crate) async fn send(mut self) -> Result<(), TransferError> {
         // If the rounds shrink, the copy ends without a pause. Otherwise clients write as fast as their changes are
         // sent, and only a pause can end it.
         let Some(round) = self.send_rounds().await? else { return self.join().await };

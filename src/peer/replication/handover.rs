@@ -24,7 +24,7 @@ use larder_cluster::slot_table::{SlotTable, TableChange};
 use larder_hub::cluster::counters::increment;
 
 /// Longest pause before the change is proposed.
-pub const PAUSE_MAX_MS: u64 = 400;
+pub(crate) const PAUSE_MAX_MS: u64 = 400;
 /// Longest wait for the replicas before the pause.
 const CATCH_UP_MAX_MS: u64 = 1_000;
 /// Pause before a retry of one step.
@@ -33,7 +33,7 @@ const RETRY_MS: u64 = 20;
 const ATTEMPT_MS: u64 = 100;
 
 /// Hands slots over whenever the slot table calls for it.
-pub async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut ages = OwnerAges::default();
     loop {
@@ -63,7 +63,7 @@ pub async fn run(node: Arc<Node>) {
 
 /// Hands the [withheld](crate::slots::ownership::SlotOwnership::withheld) slots to in-sync members. They have had no
 /// write here, so they need no pause.
-pub async fn give_back(node: Arc<Node>) {
+pub(crate) async fn give_back(node: Arc<Node>) {
     let mut changes = node.ownership().subscribe_to_changes();
     let NodeProcess { id, incarnation } = node.process();
     loop {

@@ -11,7 +11,7 @@ const SAMPLE_MS: u64 = 5;
 
 /// The last sealed block of each shard at recent times, oldest first.
 #[derive(Debug, Default)]
-pub struct SealHistory(VecDeque<Sample>);
+pub(crate) struct SealHistory(VecDeque<Sample>);
 
 #[derive(Debug)]
 struct Sample {
@@ -22,7 +22,7 @@ struct Sample {
 
 impl SealHistory {
     /// Takes a sample. `sealed` has the next block of each shard.
-    pub fn record(&mut self, sealed: &[u64], now_ns: u64) {
+    pub(crate) fn record(&mut self, sealed: &[u64], now_ns: u64) {
         let blocks = || sealed.iter().map(|end| end.saturating_sub(1));
         let is_outdated = |last: &Sample| {
             now_ns >= last.taken_ns + SAMPLE_MS * 1_000_000 && !blocks().eq(last.blocks.iter().copied())
@@ -36,7 +36,7 @@ impl SealHistory {
     }
 
     /// For each shard the last block that was sealed `LAG_MAX_MS` ago; empty if there is no such sample.
-    pub fn due_blocks(&self, now_ns: u64) -> &[u64] {
+    pub(crate) fn due_blocks(&self, now_ns: u64) -> &[u64] {
         self.0.front().filter(|first| first.is_due(now_ns)).map_or(&[], |first| &first.blocks)
     }
 }

@@ -28,7 +28,7 @@ const APPLIED_CHECK_MS: u64 = 5;
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The repair of copies that follow the changes. Its methods return `None` if the replica does not respond in time.
-pub struct Repair {
+pub(crate) struct Repair {
     node: Arc<Node>,
     replica: NodeProcess,
     slots: SlotSet,
@@ -40,19 +40,19 @@ pub struct Repair {
 
 impl Repair {
     /// Prepares the repair of some slots of a replica.
-    pub fn new(node: Arc<Node>, replica: NodeProcess, slots: SlotSet) -> Self {
+    pub(crate) fn new(node: Arc<Node>, replica: NodeProcess, slots: SlotSet) -> Self {
         Self { node, replica, slots, cost: 0, unrepaired: SlotSet::default() }
     }
 
     /// Repairs copies in which any key with a TTL may end at any moment.
-    pub async fn after_clock_step(mut self) -> Option<()> {
+    pub(crate) async fn after_clock_step(mut self) -> Option<()> {
         self.send_expiring_keys(Resent::WholeKey).await?;
         self.send_differences().await
     }
 
     /// Repairs copies that were detached. They have every write, but also keys that this node has evicted, and either clock
     /// may have been set. Returns the slots that may still differ.
-    pub async fn after_restart(mut self) -> Option<SlotSet> {
+    pub(crate) async fn after_restart(mut self) -> Option<SlotSet> {
         // The keys come first, because the record of an expiration needs its key at the replica. Checksums do not cover
         // the length of a TTL, so all expirations are sent.
         self.send_differences().await?;

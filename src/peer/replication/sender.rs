@@ -46,7 +46,7 @@ const REOPEN_MS: u64 = 2;
 const RETRY_MS: u64 = 50;
 
 /// Seals the changes of all replicated slots.
-pub async fn seal_blocks(node: Arc<Node>) {
+pub(crate) async fn seal_blocks(node: Arc<Node>) {
     let hub = node.hub();
     let streams = node.streams();
     let mut unsealed = UnsealedShards::default();
@@ -97,7 +97,7 @@ fn seal_units(keyspace: &Keyspace, shards: ShardSet) {
 
 /// Sends the changes of its slots to a replica, as long as the node has a stream to it. Run it on the control thread,
 /// so that no stream opens between two awaits of the tasks there.
-pub async fn send_changes(node: Arc<Node>, to: NodeProcess) {
+pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
     let Some(wake) = node.streams().wake_signal(to) else { return };
     while is_current(&node, to, &wake) {
         let opened_ns = node.clock().mono_ns();

@@ -47,7 +47,7 @@ impl RpcClient {
     }
 
     /// Sets the address of a node. When the address book is full, new nodes are ignored.
-    pub fn set_address(&self, id: NodeId, address: SocketAddr) {
+    pub(crate) fn set_address(&self, id: NodeId, address: SocketAddr) {
         let mut book = self.addresses.write();
         if book.len() < 2 * CLUSTER_NODES_MAX || book.contains_key(&id) {
             book.insert(id, address);
@@ -55,7 +55,7 @@ impl RpcClient {
     }
 
     /// Removes all nodes that `keep` rejects.
-    pub fn retain_addresses(&self, keep: impl Fn(&NodeId) -> bool) {
+    pub(crate) fn retain_addresses(&self, keep: impl Fn(&NodeId) -> bool) {
         self.addresses.write().retain(|id, _| keep(id));
     }
 
@@ -82,7 +82,7 @@ impl RpcClient {
     ///
     /// # Errors
     /// See [`Self::call`].
-    pub async fn call_bulk(
+    pub(crate) async fn call_bulk(
         &self,
         to: NodeId,
         request: &RpcRequest,
@@ -130,7 +130,7 @@ impl RpcClient {
     ///
     /// # Errors
     /// The node has no known address, or the message was not sent.
-    pub async fn replicate(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
+    pub(crate) async fn replicate(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
         self.notify_with_backpressure(LinkClass::Replication, to, body).await
     }
 

@@ -19,7 +19,7 @@ const MESSAGE_TAG: u8 = b'N';
 /// Length of the tag and of the length field.
 const HEADER_BYTES: usize = 5;
 /// The payload of [`RpcRequest::Applied`] from a replica that has no room for further data. Otherwise it is empty.
-pub const REPLICA_IS_FULL: &[u8] = b"full";
+pub(crate) const REPLICA_IS_FULL: &[u8] = b"full";
 
 /// Request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct LeaseRequest {
 }
 
 /// Order-independent digest of node ids. A collision is harmless: the requester then asks a wrong node first.
-pub fn voters_digest(nodes: &[NodeId]) -> u32 {
+pub(crate) fn voters_digest(nodes: &[NodeId]) -> u32 {
     let start = |node: &NodeId| u32::from_le_bytes([node.0[0], node.0[1], node.0[2], node.0[3]]);
     nodes.iter().map(start).fold(0, |all, one| all ^ one)
 }
@@ -159,7 +159,7 @@ pub enum RpcRequest {
 
 impl RpcRequest {
     /// Whether a replica answers it by work on the keys of its copies.
-    pub fn works_on_keys(&self) -> bool {
+    pub(crate) fn works_on_keys(&self) -> bool {
         matches!(
             self,
             Self::ListOldKeys { .. }
@@ -253,7 +253,7 @@ pub fn decode<T: DeserializeOwned>(message: &[u8]) -> Option<(T, &[u8])> {
 }
 
 /// Decodes and validates a slot table from a payload.
-pub fn decode_table(payload: &[u8]) -> Option<SlotTable> {
+pub(crate) fn decode_table(payload: &[u8]) -> Option<SlotTable> {
     let table: SlotTable = postcard::from_bytes(payload).ok()?;
     table.validate().ok()?;
     Some(table)

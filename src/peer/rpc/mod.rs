@@ -5,5 +5,5 @@
 //! - `client`: sends requests, and knows the addresses of the nodes
 
 pub mod abridged;
-pub mod client;
+pub(crate) mod client;
 pub mod message;

@@ -42,7 +42,7 @@ struct PendingSlots {
 
 impl SlotLossNotifier {
     /// Notifies the clients of lost slots. No command may run in these slots any more.
-    pub fn notify_lost(&self, slots: &SlotSet) {
+    pub(crate) fn notify_lost(&self, slots: &SlotSet) {
         let mut pending = self.slots.lock();
         pending.lost = pending.lost.union(slots);
         drop(pending);
@@ -50,7 +50,7 @@ impl SlotLossNotifier {
     }
 
     /// Makes blocked clients retry: a push just before the pause of these slots may not have reached them.
-    pub fn notify_resumed(&self, slots: &SlotSet) {
+    pub(crate) fn notify_resumed(&self, slots: &SlotSet) {
         let mut pending = self.slots.lock();
         pending.resumed = pending.resumed.union(slots);
         drop(pending);

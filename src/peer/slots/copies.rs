@@ -26,7 +26,7 @@ pub(super) struct Copies {
 
 impl Copies {
     /// Turns the copy of a slot into the node's own keys. Returns whether there was one.
-    pub fn take(&mut self, slot: Slot) -> bool {
+    pub(crate) fn take(&mut self, slot: Slot) -> bool {
         let is_complete = self.complete.contains(slot);
         for set in [&mut self.followed, &mut self.complete, &mut self.arriving, &mut self.given_back] {
             set.remove(slot);

@@ -243,14 +243,14 @@ impl SlotOwnership {
     }
 
     /// A number that changes whenever the result of [`Self::copies_of`] may.
-    pub fn copies_revision(&self) -> u64 {
+    pub(crate) fn copies_revision(&self) -> u64 {
         let mut state = self.state.lock();
         self.drop_flushed_copies(&mut state);
         state.copies.revision
     }
 
     /// The slots of which this node has a copy, complete or not.
-    pub fn followed(&self) -> SlotSet {
+    pub(crate) fn followed(&self) -> SlotSet {
         self.state.lock().copies.followed.clone()
     }
 
@@ -296,7 +296,7 @@ impl SlotOwnership {
 
     /// Prepares to take slots over from their primary: commands on them wait here, and so does FLUSHALL. Returns false
     /// if this node lacks a complete copy, or if the current table gives no reason for the hand-over.
-    pub fn expect_hand_over(&self, primary: NodeId, slots: &SlotSet) -> bool {
+    pub(crate) fn expect_hand_over(&self, primary: NodeId, slots: &SlotSet) -> bool {
         let has_copies = || slots.is_subset(&self.copies_of(primary).complete);
         if !has_copies() || !slots.is_subset(&expected_slots(&self.table(), self.process.id)) {
             return false;

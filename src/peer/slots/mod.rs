@@ -11,7 +11,7 @@
 pub mod claim;
 pub mod client_notices;
 mod copies;
-pub mod followed;
+pub(crate) mod followed;
 pub mod ownership;
 pub mod pause;
 pub mod progress;

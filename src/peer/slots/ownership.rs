@@ -140,7 +140,7 @@ impl SlotOwnership {
     }
 
     /// Follows the changes of the copies and of the [unlogged](Self::unlogged) slots.
-    pub fn subscribe_to_changes(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe_to_changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
@@ -325,7 +325,7 @@ impl SlotOwnership {
     }
 
     /// The slots of this node whose keys are in place.
-    pub fn taken_over(&self) -> SlotSet {
+    pub(crate) fn taken_over(&self) -> SlotSet {
         self.state.lock().taken_over()
     }
 
@@ -354,7 +354,7 @@ impl SlotOwnership {
     }
 
     /// Waits until some slots have stale keys.
-    pub async fn wait_for_dirty_slots(&self) {
+    pub(crate) async fn wait_for_dirty_slots(&self) {
         self.has_dirty_slots.notified().await;
     }
 
@@ -410,7 +410,7 @@ impl SlotOwnership {
     }
 
     /// Ends the pause of slots. This node serves those that it still owns.
-    pub fn resume(&self, slots: &SlotSet) {
+    pub(crate) fn resume(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
         state.paused = state.paused.without(slots);
         state.replicated = state.replicated.without(slots);

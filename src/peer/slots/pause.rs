@@ -35,7 +35,7 @@ impl Drop for Pause<'_> {
 
 impl SlotOwnership {
     /// Whether a script runs in a shard of these slots without holding its lock.
-    pub fn has_running_script(&self, slots: &SlotSet) -> bool {
+    pub(crate) fn has_running_script(&self, slots: &SlotSet) -> bool {
         let keyspace = &self.hub.keyspace;
         keyspace.reserved_shards().intersects(keyspace.shard_map().shards_of(slots.iter()))
     }

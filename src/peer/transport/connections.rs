@@ -18,7 +18,7 @@ use larder_cluster::id::NodeId;
 
 /// Counters of the unsent bytes of a connection.
 #[derive(Debug, Default)]
-pub struct SendBacklog {
+pub(crate) struct SendBacklog {
     /// Bytes of replies in the queue.
     queued: AtomicU64,
     /// Encrypted bytes that the socket has not accepted yet.
@@ -29,20 +29,20 @@ pub struct SendBacklog {
 
 impl SendBacklog {
     /// Records the encrypted bytes and the capacity of the buffers.
-    pub fn set_encrypted(&self, encrypted: usize, buffers: usize) {
+    pub(crate) fn set_encrypted(&self, encrypted: usize, buffers: usize) {
         self.encrypted.store(encrypted as u64, Ordering::Relaxed);
         self.buffers.store(buffers as u64, Ordering::Relaxed);
     }
 
     /// Counts a message as queued until the returned guard is dropped.
-    pub fn queue(self: &Arc<Self>, bytes: usize) -> QueuedBytes {
+    pub(crate) fn queue(self: &Arc<Self>, bytes: usize) -> QueuedBytes {
         self.queued.fetch_add(bytes as u64, Ordering::Relaxed);
         QueuedBytes { backlog: Arc::clone(self), bytes: bytes as u64 }
     }
 }
 
 /// Guard of a queued message.
-pub struct QueuedBytes {
+pub(crate) struct QueuedBytes {
     backlog: Arc<SendBacklog>,
     bytes: u64,
 }
@@ -69,7 +69,7 @@ pub struct PeerConnectionState {
 }
 
 /// An established connection in the registry.
-pub struct PeerConnection {
+pub(crate) struct PeerConnection {
     pub node: NodeId,
     pub class: LinkClass,
     /// Time of the handshake, in Unix ms.
@@ -101,13 +101,13 @@ impl PeerConnection {
 
 /// The established connections of a node.
 #[derive(Default)]
-pub struct ConnectionRegistry {
+pub(crate) struct ConnectionRegistry {
     connections: Mutex<(u64, BTreeMap<u64, PeerConnection>)>,
 }
 
 impl ConnectionRegistry {
     /// Adds a connection until the returned guard is dropped.
-    pub fn register(self: &Arc<Self>, connection: PeerConnection) -> PeerConnectionGuard {
+    pub(crate) fn register(self: &Arc<Self>, connection: PeerConnection) -> PeerConnectionGuard {
         let mut connections = self.connections.lock();
         let serial = connections.0;
         connections.0 += 1;
@@ -116,13 +116,13 @@ impl ConnectionRegistry {
     }
 
     /// States of all connections, the oldest first.
-    pub fn states(&self) -> Vec<PeerConnectionState> {
+    pub(crate) fn states(&self) -> Vec<PeerConnectionState> {
         self.connections.lock().1.values().map(PeerConnection::state).collect()
     }
 }
 
 /// Guard of a connection in the registry.
-pub struct PeerConnectionGuard {
+pub(crate) struct PeerConnectionGuard {
     registry: Arc<ConnectionRegistry>,
     serial: u64,
 }

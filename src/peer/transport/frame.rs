@@ -28,7 +28,7 @@ pub const GREETING_BYTES: usize = 16;
 /// Length of a message header: kind, id and body length.
 pub const HEADER_BYTES: usize = 9;
 /// Maximum length of a fragment: a Noise message (65,535 bytes) without its tag.
-pub const FRAGMENT_MAX_BYTES: usize = 65_535 - 16;
+pub(crate) const FRAGMENT_MAX_BYTES: usize = 65_535 - 16;
 
 const MAGIC: &[u8; 6] = b"larder";
 
@@ -55,7 +55,7 @@ impl LinkClass {
     pub const ALL: [Self; 5] = [Self::Control, Self::Bulk, Self::Publish, Self::Replication, Self::Gateway];
 
     /// Whether the connections run on the replication threads.
-    pub fn carries_keys(self) -> bool {
+    pub(crate) fn carries_keys(self) -> bool {
         matches!(self, Self::Bulk | Self::Replication)
     }
 
@@ -73,7 +73,7 @@ impl LinkClass {
 
 /// The port of [`PeerHello::dialed_addr`] if the initiator only wants the responder's hello. Such a connection replaces no
 /// other one.
-pub const IDENTIFY_PORT: u16 = 0;
+pub(crate) const IDENTIFY_PORT: u16 = 0;
 
 /// Identity of a node, sent after the Noise handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -30,7 +30,7 @@ use larder_cluster::id::NodeId;
 use larder_hub::cluster::links::{DialRequest, Link, LinkCipher};
 
 /// Opens the links that the workers ask for, at most [`GATEWAY_DIALS_MAX`] to each address at a time.
-pub async fn dial_links(inner: Arc<PoolState>, mut requests: mpsc::Receiver<DialRequest>) {
+pub(crate) async fn dial_links(inner: Arc<PoolState>, mut requests: mpsc::Receiver<DialRequest>) {
     let mut turns_by_address: HashMap<SocketAddr, Weak<Semaphore>> = HashMap::new();
     while let Some(DialRequest { address, mut result }) = requests.recv().await {
         turns_by_address.retain(|_, turns| turns.strong_count() > 0);

@@ -35,7 +35,11 @@ use larder_hub::cluster::links::Link;
 use larder_hub::security::admission::{Admission, Displaced};
 
 /// Accepts connections until the pool closes.
-pub async fn serve(inner: Arc<PoolState>, listener: Box<dyn PeerListener>, handler: Arc<dyn RequestHandler>) {
+pub(crate) async fn serve(
+    inner: Arc<PoolState>,
+    listener: Box<dyn PeerListener>,
+    handler: Arc<dyn RequestHandler>,
+) {
     let mut closed = inner.closed.subscribe();
     let mut admission = Admission::new(PEER_HANDSHAKES_MAX);
     loop {

@@ -11,7 +11,7 @@
 //! - `connections`: registry of established connections, for `CLUSTER LINKS`
 //! - `peer_error`: reasons to reject a peer, with counters
 
-pub mod connections;
+pub(crate) mod connections;
 pub mod frame;
 pub(super) mod gateway;
 pub(super) mod inbound;

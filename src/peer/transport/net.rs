@@ -27,7 +27,7 @@ pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> PeerStream for T {}
 
 /// Removes a stream of [`TcpNet`] from this thread's reactor, for a worker. Fails for the streams of other networks.
-pub fn into_tcp(stream: Box<dyn PeerStream>) -> io::Result<std::net::TcpStream> {
+pub(crate) fn into_tcp(stream: Box<dyn PeerStream>) -> io::Result<std::net::TcpStream> {
     let stream = downcast(stream)?;
     // A node reads no further requests while a script runs. That must not end the connection.
     OS.set_delivery_timeout(&SockRef::from(&*stream), None)?;
@@ -35,7 +35,7 @@ pub fn into_tcp(stream: Box<dyn PeerStream>) -> io::Result<std::net::TcpStream> 
 }
 
 /// Moves a stream of [`TcpNet`] to the reactor of the current thread. The streams of other networks have no reactor.
-pub fn move_to_this_thread(stream: Box<dyn PeerStream>) -> io::Result<Box<dyn PeerStream>> {
+pub(crate) fn move_to_this_thread(stream: Box<dyn PeerStream>) -> io::Result<Box<dyn PeerStream>> {
     if !(&*stream as &dyn Any).is::<TcpStream>() {
         return Ok(stream);
     }

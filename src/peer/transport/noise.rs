@@ -28,6 +28,7 @@ use super::frame::{fragments, greeting};
 use super::net::{self, PeerStream};
 use crate::transport::connections::SendBacklog;
 use crate::transport::peer_error::PeerError;
+use larder_base::buffer::resize_with_zeros;
 use larder_base::cpu_yield::yield_cpu;
 use larder_base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
 
@@ -131,7 +132,7 @@ impl ClusterSecret {
     }
 
     /// Whether this node opens its connections with a key.
-    pub fn sends(&self, key: &SharedKey) -> bool {
+    pub(crate) fn sends(&self, key: &SharedKey) -> bool {
         self.psks[0] == *key
     }
 
@@ -363,7 +364,7 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     }
 
     /// Counters of the bytes that wait to be sent.
-    pub fn backlog(&self) -> Arc<SendBacklog> {
+    pub(crate) fn backlog(&self) -> Arc<SendBacklog> {
         self.backlog.clone()
     }
 
@@ -373,12 +374,12 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     }
 
     /// Counts bytes sent from now on in `traffic`.
-    pub fn set_traffic(&mut self, traffic: Arc<Traffic>) {
+    pub(crate) fn set_traffic(&mut self, traffic: Arc<Traffic>) {
         self.traffic = traffic;
     }
 
     /// Whether the buffer is worth a write of its own.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.encryptor.encrypted.len() >= PEER_WRITE_BYTES / 2
     }
 
@@ -405,11 +406,11 @@ pub(super) struct FrameCipher {
 
 impl FrameCipher {
     /// Appends a frame with at most [`FRAGMENT_MAX_BYTES`](super::frame::FRAGMENT_MAX_BYTES) to `output`.
-    pub fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> Result<(), PeerError> {
+    pub(crate) fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> Result<(), PeerError> {
         let length = plain.len() + TAG_BYTES;
         let at = output.len() + LENGTH_BYTES;
         output.extend_from_slice(&(length as u16).to_be_bytes());
-        output.resize(at + length, 0);
+        resize_with_zeros(output, at + length);
         self.noise.write_message(self.nonce, plain, &mut output[at..]).map_err(|_| PeerError::Malformed)?;
         self.nonce += 1;
         Ok(())
@@ -417,7 +418,7 @@ impl FrameCipher {
 
     /// Replaces `plain` from `at` on with the content of the first frame of `input`. Returns the length of that frame;
     /// `None` if it is incomplete.
-    pub fn decrypt(
+    pub(crate) fn decrypt(
         &mut self,
         input: &[u8],
         plain: &mut Vec<u8>,
@@ -430,7 +431,7 @@ impl FrameCipher {
         }
         let Some(frame) = rest.get(..length) else { return Ok(None) };
         // With room for the tag, the frame is decrypted in place.
-        plain.resize(at + length, 0);
+        resize_with_zeros(plain, at + length);
         self.noise.read_message(self.nonce, frame, &mut plain[at..]).map_err(|_| PeerError::Tampered)?;
         plain.truncate(at + length - TAG_BYTES);
         self.nonce += 1;
@@ -499,17 +500,17 @@ impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
     }
 
     /// Counts bytes received from now on in `traffic`.
-    pub fn set_traffic(&mut self, traffic: Arc<Traffic>) {
+    pub(crate) fn set_traffic(&mut self, traffic: Arc<Traffic>) {
         self.traffic = traffic;
     }
 
     /// A flag that is set whenever data arrives.
-    pub fn has_received(&self) -> Arc<AtomicBool> {
+    pub(crate) fn has_received(&self) -> Arc<AtomicBool> {
         self.has_received.clone()
     }
 
     /// Allows messages as long as those of `class`. Call it between two messages only.
-    pub fn set_class(&mut self, class: LinkClass) {
+    pub(crate) fn set_class(&mut self, class: LinkClass) {
         self.decryptor.reassembler = Reassembler::new(class);
     }
 }

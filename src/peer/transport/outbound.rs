@@ -43,7 +43,7 @@ const IDENTIFY_HANDSHAKE_MS: u64 = PEER_PROBE_TIMEOUT_MS - 2 * IDENTIFY_CONNECT_
 type OutboundKey = (SocketAddr, LinkClass);
 
 /// Runs the outbound connection `key` until it is idle or the pool closes.
-pub async fn run(
+pub(crate) async fn run(
     inner: Arc<PoolState>,
     key: OutboundKey,
     mut queue: mpsc::Receiver<QueuedMessage>,
@@ -141,7 +141,7 @@ async fn fail_during_backoff(
 }
 
 /// An established outbound connection.
-pub struct OutboundConnection<'a> {
+pub(crate) struct OutboundConnection<'a> {
     inner: &'a PoolState,
     pub peer: PeerHello,
     class: LinkClass,
@@ -152,7 +152,7 @@ pub struct OutboundConnection<'a> {
 }
 
 /// Connects, encrypts and exchanges hellos.
-pub async fn dial(
+pub(crate) async fn dial(
     inner: &Arc<PoolState>,
     to: SocketAddr,
     class: LinkClass,
@@ -163,7 +163,7 @@ pub async fn dial(
 }
 
 /// Finds out which process listens at an address, over a connection that ends after the hellos.
-pub async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant {
+pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant {
     let stream = match timeout(Duration::from_millis(IDENTIFY_CONNECT_MS), inner.net.connect(to)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::None,

@@ -216,7 +216,7 @@ impl PeerErrorCounters {
     }
 
     /// Returns the current reason to reject peers, if it is their configuration or version.
-    pub fn misconfigured(&self) -> Option<PeerError> {
+    pub(crate) fn misconfigured(&self) -> Option<PeerError> {
         let now_ms = self.clock.mono_ns() / 1_000_000;
         let is_recent = |error: &PeerError| {
             let seen_ms = self.counters[*error as usize].seen_ms.load(Ordering::Relaxed);

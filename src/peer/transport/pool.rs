@@ -165,12 +165,12 @@ impl ConnectionPool {
     }
 
     /// Finds out which process listens at an address now. It takes a connection of its own.
-    pub async fn identify(&self, address: SocketAddr) -> Occupant {
+    pub(crate) async fn identify(&self, address: SocketAddr) -> Occupant {
         outbound::identify(&self.inner, address).await
     }
 
     /// Returns the addresses at which a connection attempt has failed since the last call, and no later one has succeeded.
-    pub fn take_failed_addresses(&self) -> HashSet<SocketAddr> {
+    pub(crate) fn take_failed_addresses(&self) -> HashSet<SocketAddr> {
         std::mem::take(&mut *self.inner.failed_addresses.lock())
     }
 

@@ -39,7 +39,7 @@ pub struct Identity {
 
 impl Identity {
     /// The hello for a connection of `class` to the address `dialled`.
-    pub fn hello(&self, class: LinkClass, dialed_addr: SocketAddr) -> PeerHello {
+    pub(crate) fn hello(&self, class: LinkClass, dialed_addr: SocketAddr) -> PeerHello {
         PeerHello {
             levels: self.levels,
             class,
@@ -53,7 +53,7 @@ impl Identity {
     }
 
     /// Checks whether a connection to or from this peer is allowed.
-    pub fn check_peer(&self, theirs: &PeerHello) -> Result<(), PeerError> {
+    pub(crate) fn check_peer(&self, theirs: &PeerHello) -> Result<(), PeerError> {
         let is_own_process = theirs.node_id == self.node_id && theirs.incarnation == self.incarnation;
         if theirs.cluster_name != self.cluster_name {
             Err(PeerError::WrongClusterName)
@@ -133,7 +133,7 @@ pub trait RequestHandler: Send + Sync + 'static {
 }
 
 /// State that the pool shares with the tasks of its connections.
-pub struct PoolState {
+pub(crate) struct PoolState {
     pub net: Arc<dyn Net>,
     pub identity: watch::Receiver<Identity>,
     pub secret: watch::Sender<ClusterSecret>,
@@ -154,7 +154,7 @@ pub struct PoolState {
 
 /// Waits for about one period, and returns the time in ms. The wait ends at the last tick before a multiple of the period,
 /// so a thread wakes once for the checks of all its connections.
-pub async fn next_tick(clock: &Clock, period_ms: u64) -> u64 {
+pub(crate) async fn next_tick(clock: &Clock, period_ms: u64) -> u64 {
     let now_ms = clock.mono_ns() / 1_000_000;
     let wait = tick::time_within_ms((now_ms + period_ms / 2).next_multiple_of(period_ms) - now_ms);
     sleep(wait).await;
@@ -162,7 +162,7 @@ pub async fn next_tick(clock: &Clock, period_ms: u64) -> u64 {
 }
 
 /// Sender side of an outbound connection's task.
-pub struct OutboundQueue {
+pub(crate) struct OutboundQueue {
     pub queue: mpsc::Sender<QueuedMessage>,
     pub byte_budget: Arc<Semaphore>,
     /// Ends the backoff before the next connection attempt.
@@ -171,7 +171,7 @@ pub struct OutboundQueue {
 
 impl PoolState {
     /// Creates the state of a pool without connections.
-    pub fn new(
+    pub(crate) fn new(
         net: Arc<dyn Net>,
         identity: watch::Receiver<Identity>,
         secrets: Secrets<'_>,
@@ -199,14 +199,17 @@ impl PoolState {
     }
 
     /// Returns when the secrets no longer allow a connection.
-    pub async fn wait_for_revocation(&self, is_allowed: impl Fn(&ClusterSecret) -> bool) -> DisconnectReason {
+    pub(crate) async fn wait_for_revocation(
+        &self,
+        is_allowed: impl Fn(&ClusterSecret) -> bool,
+    ) -> DisconnectReason {
         // The sender lives as long as this state.
         let _ = self.secret.subscribe().wait_for(|secret| !is_allowed(secret)).await;
         DisconnectReason::SecretChanged
     }
 
     /// Counters of the bytes on connections of `class`. The handshakes of gateways count as control traffic.
-    pub fn traffic(&self, class: LinkClass) -> &Arc<Traffic> {
+    pub(crate) fn traffic(&self, class: LinkClass) -> &Arc<Traffic> {
         match class {
             LinkClass::Control | LinkClass::Gateway => &self.control,
             LinkClass::Bulk => &self.bulk,
@@ -217,10 +220,10 @@ impl PoolState {
 }
 
 /// Receives the reply to a call, or the result of a notification.
-pub type ReplySender = oneshot::Sender<Result<Vec<u8>, LinkError>>;
+pub(crate) type ReplySender = oneshot::Sender<Result<Vec<u8>, LinkError>>;
 
 /// A message in the queue of an outbound connection.
-pub struct QueuedMessage {
+pub(crate) struct QueuedMessage {
     pub kind: MessageKind,
     /// The only node that may get the message, if the sender named one.
     pub node: Option<NodeId>,
@@ -233,7 +236,7 @@ pub struct QueuedMessage {
 
 impl QueuedMessage {
     /// Reports `error` to the sender.
-    pub fn fail(self, error: LinkError) {
+    pub(crate) fn fail(self, error: LinkError) {
         if let Some(reply) = self.reply {
             // The sender may have stopped waiting.
             let _ = reply.send(Err(error));
@@ -242,18 +245,18 @@ impl QueuedMessage {
 }
 
 /// Node id, incarnation, link class, and the address that the peer connected to.
-pub type InboundKey = (NodeId, u64, LinkClass, SocketAddr);
+pub(crate) type InboundKey = (NodeId, u64, LinkClass, SocketAddr);
 
 /// The accepted connections, each with the sender that ends it.
 #[derive(Default)]
-pub struct AcceptedConnections {
+pub(crate) struct AcceptedConnections {
     pub connections: HashMap<InboundKey, (u64, oneshot::Sender<()>)>,
     pub next_serial: u64,
 }
 
 impl AcceptedConnections {
     /// Number of accepted connections.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.connections.len()
     }
 }

@@ -43,30 +43,33 @@ impl NodeThreads {
     }
 
     /// The replication thread that seals the logs and builds the messages from them.
-    pub fn sealing(&self) -> &Handle {
+    pub(crate) fn sealing(&self) -> &Handle {
         self.replication(0)
     }
 
     /// The replication thread that receives from a node. Ids are random, so the nodes spread over the threads.
-    pub fn receiving(&self, from: NodeId) -> &Handle {
+    pub(crate) fn receiving(&self, from: NodeId) -> &Handle {
         self.replication(usize::from(from.0[0]))
     }
 
     /// The replication thread that sends to a node: the next one after that which receives from it.
-    pub fn sending(&self, to: NodeId) -> &Handle {
+    pub(crate) fn sending(&self, to: NodeId) -> &Handle {
         self.replication(usize::from(to.0[0]) + 1)
     }
 }
 
 /// Runs `work` on a thread, and waits for its result. The work is cancelled if the caller stops waiting.
-pub async fn run_on<R: Send + 'static>(thread: &Handle, work: impl Future<Output = R> + Send + 'static) -> R {
+pub(crate) async fn run_on<R: Send + 'static>(
+    thread: &Handle,
+    work: impl Future<Output = R> + Send + 'static,
+) -> R {
     let mut task = JoinSet::new();
     task.spawn_on(work, thread);
     task_result(task.join_next().await.expect("the set has a task")).await
 }
 
 /// The result of a task that has ended. Its panic continues in the caller.
-pub async fn task_result<R>(joined: Result<R, JoinError>) -> R {
+pub(crate) async fn task_result<R>(joined: Result<R, JoinError>) -> R {
     match joined.map_err(JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => resume_unwind(panic),

@@ -8,4 +8,4 @@
 
 pub mod append_only;
 pub mod follow;
-pub mod serve;
+pub(crate) mod serve;

@@ -52,7 +52,7 @@ struct Link<'a> {
 }
 
 /// Serves a receiver until it has its snapshot, or as a replica until its connection or the server ends.
-pub fn send_snapshot(hub: &Hub, receiver: &SnapshotReceiver, is_stopping: &AtomicBool) {
+pub(crate) fn send_snapshot(hub: &Hub, receiver: &SnapshotReceiver, is_stopping: &AtomicBool) {
     let peer = &receiver.client.peer;
     tracing::info!("sending a snapshot to {peer}, for {}", receiver.version.readers());
     if let Err(error) = (Link { hub, receiver, is_stopping }).run() {

@@ -15,7 +15,7 @@ const BAD_ARGUMENT: &str = "Lua redis lib command arguments must be strings or i
 ///
 /// # Errors
 /// There is no argument, one is neither a string nor a number, or they do not fit beside the heap.
-pub fn stage(lua: &Lua, bridge: &HostBridge, values: &MultiValue) -> Result<(), Error> {
+pub(crate) fn stage(lua: &Lua, bridge: &HostBridge, values: &MultiValue) -> Result<(), Error> {
     if values.is_empty() {
         return Err(RaisedError::err(NO_ARGUMENT));
     }

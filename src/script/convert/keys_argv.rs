@@ -8,7 +8,7 @@ use larder_resp::args::Args;
 ///
 /// # Errors
 /// Out of memory.
-pub fn sequence(lua: &Lua, words: Args<'_>) -> Result<Table, Error> {
+pub(crate) fn sequence(lua: &Lua, words: Args<'_>) -> Result<Table, Error> {
     lua.create_sequence_from(words.iter().map(string))
 }
 

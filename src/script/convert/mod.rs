@@ -6,8 +6,8 @@
 //! - [`lua_to_resp`]: a script's return value as a reply.
 //! - [`number_format`]: doubles as text.
 
-pub mod call_arguments;
-pub mod keys_argv;
+pub(crate) mod call_arguments;
+pub(crate) mod keys_argv;
 pub mod lua_to_resp;
-pub mod number_format;
-pub mod resp_to_lua;
+pub(crate) mod number_format;
+pub(crate) mod resp_to_lua;

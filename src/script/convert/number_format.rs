@@ -8,7 +8,7 @@ const DIGITS_MAX: usize = 17;
 
 /// Appends `value` as Redis 7.4 passes a number from a script to a command. Integers up to 2^62 have no
 /// exponent. Others have the fewest digits that identify them.
-pub fn format_argument(value: f64, out: &mut Vec<u8>) {
+pub(crate) fn format_argument(value: f64, out: &mut Vec<u8>) {
     if value.is_nan() && value.is_sign_negative() {
         out.push(b'-');
     }
@@ -17,7 +17,7 @@ pub fn format_argument(value: f64, out: &mut Vec<u8>) {
 }
 
 /// Appends `value` in the format `%.<digits>g`. `digits` is limited to 1 to 17.
-pub fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
+pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
     let digits = digits.clamp(1, DIGITS_MAX);
     if value.is_nan() {
         out.extend_from_slice(if value.is_sign_negative() { b"-nan" } else { b"nan" });
@@ -90,7 +90,7 @@ fn push_fixed(digits: &str, exponent: i32, out: &mut Vec<u8>) {
 }
 
 /// Truncates a double as C does on x86-64: NaN and values out of range become `i64::MIN`.
-pub fn to_i64(value: f64) -> i64 {
+pub(crate) fn to_i64(value: f64) -> i64 {
     if (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&value) {
         value as i64
     } else {

@@ -12,14 +12,14 @@ use larder_base::num::{parse_f64, parse_i64};
 const DEPTH_MAX: usize = 64;
 
 /// A reply as a Lua value. The caller raises or returns errors.
-pub enum LuaReply {
+pub(crate) enum LuaReply {
     Value(Value),
     /// The line of an error reply, without `-`.
     Error(Vec<u8>),
 }
 
 /// Strings that most replies need, kept to avoid a look-up for each reply.
-pub struct CommonStrings {
+pub(crate) struct CommonStrings {
     /// The field name of a status reply.
     ok: LuaString,
     ok_status: LuaString,
@@ -30,7 +30,7 @@ impl CommonStrings {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn new(lua: &Lua) -> Result<Self, Error> {
+    pub(crate) fn new(lua: &Lua) -> Result<Self, Error> {
         Ok(Self { ok: lua.create_string("ok")?, ok_status: lua.create_string("OK")? })
     }
 }
@@ -39,7 +39,7 @@ impl CommonStrings {
 ///
 /// # Errors
 /// Out of memory.
-pub fn read_reply(lua: &Lua, bytes: &[u8], common: &CommonStrings) -> Result<LuaReply, Error> {
+pub(crate) fn read_reply(lua: &Lua, bytes: &[u8], common: &CommonStrings) -> Result<LuaReply, Error> {
     let mut reader = ReplyReader { lua, bytes, at: 0, common };
     if bytes.first() == Some(&b'-') {
         reader.at = 1;

@@ -4,7 +4,7 @@
 //! may be damaged (a callback panicked) or keeps too much memory, [`Engine::is_tainted`] is true and its
 //! owner replaces it. Its memory is limited: an allocation beyond the limit raises an error in the script.
 
-pub mod code_table;
+pub(crate) mod code_table;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -42,7 +42,7 @@ const GARBAGE_SHARE: usize = 8;
 const WORD_BYTES: usize = 40;
 
 /// Heap size, beyond that of the libraries, up to which garbage collections are rare, in bytes.
-pub const SMALL_HEAP_BYTES: usize = 2 << 20;
+pub(crate) const SMALL_HEAP_BYTES: usize = 2 << 20;
 
 /// The globals of an interpreter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl CompiledCode {
     }
 
     /// Wraps a compiled chunk, or a function that a library registered.
-    pub fn from_function(function: Function) -> Self {
+    pub(crate) fn from_function(function: Function) -> Self {
         Self { function }
     }
 }
@@ -209,7 +209,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`Self::compile`].
-    pub fn compile_named(&self, source: &[u8], name: &str) -> Result<CompiledCode, CompileError> {
+    pub(crate) fn compile_named(&self, source: &[u8], name: &str) -> Result<CompiledCode, CompileError> {
         sandbox::compile(&self.lua, &self.sandbox.readonly_globals, source, name)
             .map(CompiledCode::from_function)
             .map_err(|error| CompileError(readonly_tables::full_message(&error)))
@@ -219,7 +219,7 @@ impl Engine {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn load_globals(&self, tables: &[(&str, Table)]) -> Result<Table, Error> {
+    pub(crate) fn load_globals(&self, tables: &[(&str, Table)]) -> Result<Table, Error> {
         let Sandbox { readonly_tables: readonly, missing, .. } = &self.sandbox;
         let globals = self.lua.create_table()?;
         for (name, table) in tables {
@@ -236,7 +236,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`Self::run`].
-    pub fn run_with_globals(
+    pub(crate) fn run_with_globals(
         &mut self,
         globals: &Table,
         host: &mut dyn Host,
@@ -377,16 +377,13 @@ impl Engine {
     }
 
     /// Memory of the interpreter, libraries included.
+    #[inline]
     pub fn used_bytes(&self) -> usize {
         self.lua.used_memory()
     }
 
-    /// The Lua state, for code that extends the engine.
-    pub fn lua(&self) -> &Lua {
-        &self.lua
-    }
-
     /// Changes the memory limit, in bytes beyond the libraries.
+    #[inline]
     pub fn set_limit(&mut self, limit_bytes: usize) {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;

@@ -12,7 +12,7 @@ impl ScriptFlags {
     /// The script may run, and may write, when memory is over `maxmemory`.
     pub const ALLOW_OOM: Self = Self(1 << 1);
     /// The script may run on stale data. It has no effect: nodes never serve stale data.
-    pub const ALLOW_STALE: Self = Self(1 << 2);
+    const ALLOW_STALE: Self = Self(1 << 2);
     /// The script must not run in a cluster.
     pub const NO_CLUSTER: Self = Self(1 << 3);
     /// The script may use keys of several slots.

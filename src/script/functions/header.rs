@@ -5,7 +5,7 @@ use larder_resp::args::Args;
 use larder_resp::inline;
 
 /// Redis's error for an invalid name of a library or function.
-pub const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at \
+const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at \
     least one character long";
 
 /// Longest first line: the limit of an inline request.
@@ -72,7 +72,7 @@ pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, LibraryError> {
 ///
 /// # Errors
 /// [`BAD_NAME`]
-pub fn checked_name(name: &[u8]) -> Result<String, &'static str> {
+pub(crate) fn checked_name(name: &[u8]) -> Result<String, &'static str> {
     let is_right = !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
     if !is_right {
         return Err(BAD_NAME);

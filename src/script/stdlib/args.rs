@@ -81,7 +81,7 @@ pub(super) fn function<R: IntoLuaMulti>(
 
 impl<'a> CallArgs<'a> {
     /// The interpreter that made the call.
-    pub fn lua(&self) -> &'a Lua {
+    pub(crate) fn lua(&self) -> &'a Lua {
         self.lua
     }
 
@@ -99,7 +99,7 @@ impl<'a> CallArgs<'a> {
     }
 
     /// Most bytes that the call may produce.
-    pub fn output_max(&self) -> usize {
+    pub(crate) fn output_max(&self) -> usize {
         self.lua.app_data_ref::<OutputMax>().map_or(OUTPUT_MAX_BYTES, |max| max.0)
     }
 
@@ -119,7 +119,7 @@ impl<'a> CallArgs<'a> {
     }
 
     /// Whether the argument at `position` is nil or missing.
-    pub fn is_nil(&self, position: usize) -> bool {
+    pub(crate) fn is_nil(&self, position: usize) -> bool {
         matches!(self.get(position), None | Some(Value::Nil))
     }
 
@@ -141,7 +141,7 @@ impl<'a> CallArgs<'a> {
     ///
     /// # Errors
     /// Lua's stack is full, or the script must end.
-    pub fn to_number(&self, position: usize) -> Result<Option<f64>> {
+    fn to_number(&self, position: usize) -> Result<Option<f64>> {
         match self.get(position) {
             Some(Value::Integer(number)) => Ok(Some(*number as f64)),
             Some(Value::Number(number)) => Ok(Some(*number)),
@@ -174,12 +174,12 @@ impl<'a> CallArgs<'a> {
     ///
     /// # Errors
     /// The argument is not a number.
-    pub fn integer_or(&self, position: usize, default: i64) -> Result<i64> {
+    pub(crate) fn integer_or(&self, position: usize, default: i64) -> Result<i64> {
         if self.is_nil(position) { Ok(default) } else { self.integer(position) }
     }
 
     /// An error about the argument at `position`, as Lua's `luaL_argerror` words it.
-    pub fn bad(&self, position: usize, text: &str) -> Error {
+    pub(crate) fn bad(&self, position: usize, text: &str) -> Error {
         // Lua names a function as its caller does. A call from C gives no name.
         let named = self.lua.inspect_stack(0, |debug| {
             let names = debug.names();
@@ -197,7 +197,7 @@ impl<'a> CallArgs<'a> {
     }
 
     /// The error for an argument that is not of the type `expected`.
-    pub fn bad_type(&self, position: usize, expected: &str) -> Error {
+    fn bad_type(&self, position: usize, expected: &str) -> Error {
         let found = self.get(position).map_or("no value", type_name);
         self.bad(position, &format!("{expected} expected, got {found}"))
     }

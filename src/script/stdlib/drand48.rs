@@ -19,7 +19,7 @@ impl Drand48 {
     }
 
     /// The next number in [0, 1).
-    pub fn next_fraction(&mut self) -> f64 {
+    pub(crate) fn next_fraction(&mut self) -> f64 {
         self.0 = self.0.wrapping_mul(MULTIPLIER).wrapping_add(INCREMENT) & MASK;
         ((self.0 >> 17) % RANGE) as f64 / RANGE as f64
     }

@@ -16,7 +16,7 @@ const SPECIALS: &[u8] = b"^$*+?.([%-";
 
 /// An error that ended a match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MatchError {
+pub(crate) enum MatchError {
     /// The pattern or a capture in it is invalid; Lua's text for the error.
     Malformed(&'static str),
     /// `keep_going` returned false.
@@ -25,7 +25,7 @@ pub enum MatchError {
 
 /// The part of the subject that a capture `(…)` matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capture {
+pub(crate) enum Capture {
     /// Start and end (exclusive).
     Text(usize, usize),
     /// The position that `()` captured.
@@ -35,7 +35,7 @@ pub enum Capture {
 }
 
 /// Matches one pattern against one subject.
-pub struct Matcher<'a> {
+pub(crate) struct Matcher<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
     anchored: bool,
@@ -48,7 +48,7 @@ pub struct Matcher<'a> {
 
 /// The matched part of the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Match {
+pub(crate) struct Match {
     pub start: usize,
     /// First byte after the match.
     pub end: usize,
@@ -57,7 +57,7 @@ pub struct Match {
 type MatchResult = Result<Option<usize>, MatchError>;
 
 /// Whether a pattern contains no special characters.
-pub fn is_plain(pattern: &[u8]) -> bool {
+pub(crate) fn is_plain(pattern: &[u8]) -> bool {
     !until_nul(pattern).iter().any(|byte| SPECIALS.contains(byte))
 }
 
@@ -69,7 +69,7 @@ fn until_nul(pattern: &[u8]) -> &[u8] {
 impl<'a> Matcher<'a> {
     /// Creates a matcher. With `anchors`, a leading `^` ties the match to the start of the search.
     /// `keep_going` is called every few thousand steps, and ends the match by returning false.
-    pub fn new(
+    pub(crate) fn new(
         subject: &'a [u8],
         pattern: &'a [u8],
         anchors: bool,
@@ -89,16 +89,11 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether a match must begin where the search starts.
-    pub fn is_anchored(&self) -> bool {
-        self.anchored
-    }
-
     /// The first match that begins at `from` or later.
     ///
     /// # Errors
     /// See [`MatchError`].
-    pub fn find(&mut self, from: usize) -> Result<Option<Match>, MatchError> {
+    pub(crate) fn find(&mut self, from: usize) -> Result<Option<Match>, MatchError> {
         for start in from..=self.subject.len() {
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some(Match { start, end }));
@@ -114,14 +109,14 @@ impl<'a> Matcher<'a> {
     ///
     /// # Errors
     /// See [`MatchError`].
-    pub fn match_at(&mut self, start: usize) -> MatchResult {
+    fn match_at(&mut self, start: usize) -> MatchResult {
         self.level = 0;
         self.depth = 0;
         self.run(start, 0)
     }
 
     /// The number of captures in the last match.
-    pub fn captures(&self) -> usize {
+    pub(crate) fn captures(&self) -> usize {
         self.level
     }
 
@@ -129,7 +124,7 @@ impl<'a> Matcher<'a> {
     ///
     /// # Errors
     /// The capture does not exist or was not closed.
-    pub fn capture(&self, index: usize, found: Match) -> Result<Capture, MatchError> {
+    pub(crate) fn capture(&self, index: usize, found: Match) -> Result<Capture, MatchError> {
         match self.captures[..self.level].get(index) {
             None if index == 0 => Ok(Capture::Text(found.start, found.end)),
             None => Err(MatchError::Malformed("invalid capture index")),
@@ -147,7 +142,7 @@ impl<'a> Matcher<'a> {
     ///
     /// # Errors
     /// [`MatchError::Stopped`].
-    pub fn count_steps(&mut self, steps: usize) -> Result<(), MatchError> {
+    pub(crate) fn count_steps(&mut self, steps: usize) -> Result<(), MatchError> {
         self.steps += steps;
         if self.steps >= STEPS_PER_CHECK {
             self.steps = 0;

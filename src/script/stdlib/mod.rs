@@ -22,11 +22,11 @@ mod args;
 pub mod bit;
 pub mod cjson;
 pub mod cmsgpack;
-pub mod drand48;
-pub mod lua_pattern;
+pub(crate) mod drand48;
+pub(crate) mod lua_pattern;
 mod number;
-pub mod standard;
-pub mod string;
+pub(crate) mod standard;
+pub(crate) mod string;
 pub mod structs;
 
 #[cfg(test)]
@@ -38,12 +38,12 @@ use mlua::{Lua, Result};
 use std::rc::Rc;
 
 /// Most bytes that one call may produce: the limit of a bulk string.
-pub const OUTPUT_MAX_BYTES: usize = 512 * 1024 * 1024;
+pub(crate) const OUTPUT_MAX_BYTES: usize = 512 * 1024 * 1024;
 /// The limit of an interpreter's calls, in bytes.
 struct OutputMax(usize);
 
 /// Limits the output of one call to `bytes`, and to [`OUTPUT_MAX_BYTES`] in any case.
-pub fn limit_output(lua: &Lua, bytes: usize) {
+pub(crate) fn limit_output(lua: &Lua, bytes: usize) {
     lua.set_app_data(OutputMax(bytes.min(OUTPUT_MAX_BYTES)));
 }
 
@@ -54,7 +54,7 @@ type CheckFn = dyn Fn(&Lua) -> Result<()>;
 
 /// Sets a check that calls make every few steps, since Lua's hook cannot interrupt them. Its error
 /// ends the call.
-pub fn set_interrupt_check(lua: &Lua, check: impl Fn(&Lua) -> Result<()> + 'static) {
+pub(crate) fn set_interrupt_check(lua: &Lua, check: impl Fn(&Lua) -> Result<()> + 'static) {
     lua.set_app_data(InterruptCheck(Rc::new(check)));
 }
 
@@ -62,6 +62,6 @@ pub fn set_interrupt_check(lua: &Lua, check: impl Fn(&Lua) -> Result<()> + 'stat
 /// which the interpreter has 8,000.
 pub const DEPTH_MAX: usize = 3_000;
 /// Most return values of one call. Each may hold a reference.
-pub const RESULTS_MAX: usize = 7_000;
+pub(crate) const RESULTS_MAX: usize = 7_000;
 /// The error of a call that exceeds its output limit.
 const TOO_LONG: &str = "not enough memory";

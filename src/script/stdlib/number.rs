@@ -1,6 +1,6 @@
 //! Reads numbers as C's `strtod` does, for `cjson.decode`.
 
-use larder_base::long_double::read_hex_digits;
+use larder_base::num::long_double::read_hex_digits;
 
 /// The number at the start of `text`, and its length in bytes. Accepts decimal and hexadecimal numbers, infinities
 /// and NaN, but no leading space.

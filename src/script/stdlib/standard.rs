@@ -12,7 +12,7 @@ use super::args::{CallArgs, function};
 ///
 /// # Errors
 /// Out of memory.
-pub fn add(lua: &Lua, math: &Table, strings: &Table) -> Result<()> {
+pub(crate) fn add(lua: &Lua, math: &Table, strings: &Table) -> Result<()> {
     math.raw_set("max", function(lua, |args| extreme(args, f64::gt))?)?;
     math.raw_set("min", function(lua, |args| extreme(args, f64::lt))?)?;
     strings.raw_set("char", function(lua, characters)?)?;

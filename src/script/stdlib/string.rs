@@ -16,7 +16,7 @@ use crate::stdlib::lua_pattern::{self, Capture, Match, MatchError, Matcher};
 ///
 /// # Errors
 /// Out of memory.
-pub fn add(lua: &Lua, bridge: &Rc<HostBridge>, strings: &Table, hidden: &Table) -> Result<(), Error> {
+pub(crate) fn add(lua: &Lua, bridge: &Rc<HostBridge>, strings: &Table, hidden: &Table) -> Result<(), Error> {
     strings.raw_set("rep", with_bridge(lua, bridge, repeat)?)?;
     strings
         .raw_set("find", with_bridge(lua, bridge, |lua, bridge, args| search(lua, bridge, args, true))?)?;

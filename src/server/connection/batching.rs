@@ -21,7 +21,7 @@ use larder_store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
 
 /// Range of a connection's input in the shared buffer.
 #[derive(Debug)]
-pub struct BatchedInput {
+pub(crate) struct BatchedInput {
     start: usize,
     end: usize,
     /// Position of its key in the batch.

@@ -13,7 +13,7 @@ use larder_hub::Hub;
 use larder_hub::clients::blocked::{UnblockReason, WaitState, Waiter};
 
 /// State of a blocked connection.
-pub struct BlockedRequest {
+pub(crate) struct BlockedRequest {
     pub waiter: Arc<Waiter>,
     pub deadline_ms: Option<u64>,
     pub timer: Option<Pin<Box<Sleep>>>,
@@ -27,18 +27,18 @@ pub struct BlockedRequest {
 
 impl BlockedRequest {
     /// State of a connection whose request another thread runs.
-    pub fn offloaded(waiter: Arc<Waiter>) -> Self {
+    pub(crate) fn offloaded(waiter: Arc<Waiter>) -> Self {
         Self { waiter, deadline_ms: None, timer: None, fill: None, retry: None, is_offloaded: true }
     }
 
     /// Unix time at which the timer ends.
-    pub fn timer_end_ms(&self) -> Option<u64> {
+    pub(crate) fn timer_end_ms(&self) -> Option<u64> {
         self.fill.map(|fill| fill.recheck_ms).or(self.deadline_ms)
     }
 
     /// Returns the reason for which the connection itself ends the wait, if there is one. `has_input` is true if the
     /// client has sent more, or will send no more.
-    pub fn poll_end(&mut self, cx: &mut Context<'_>, has_input: bool) -> Option<UnblockReason> {
+    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>, has_input: bool) -> Option<UnblockReason> {
         if has_input && self.fill.is_some_and(|fill| fill.ends_at_input) {
             return Some(UnblockReason::Timeout);
         }
@@ -47,7 +47,7 @@ impl BlockedRequest {
     }
 
     /// Ends the wait when the connection closes. Returns the session, unless another thread runs the request.
-    pub fn abandon(self, hub: &Hub) -> Option<Session> {
+    pub(crate) fn abandon(self, hub: &Hub) -> Option<Session> {
         let parked = match self.waiter.take_state() {
             WaitState::Waiting(parked) | WaitState::Served(parked) | WaitState::Unblocked(parked, _) => {
                 parked.downcast().ok()

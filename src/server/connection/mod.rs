@@ -61,7 +61,7 @@ use crate::connection::movable::MovableState;
 use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 
 /// One client with its socket, polled by a `ConnectionTask`.
-pub struct Connection {
+pub(crate) struct Connection {
     stream: ClientStream,
     movable: MovableState,
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
@@ -109,7 +109,7 @@ struct TurnBudget {
 
 impl Connection {
     /// Creates the connection for a socket that is registered with the reactor of this thread.
-    pub fn new(guard: ClientGuard, stream: ClientStream, listener_kind: ListenerKind) -> Self {
+    pub(crate) fn new(guard: ClientGuard, stream: ClientStream, listener_kind: ListenerKind) -> Self {
         if listener_kind == ListenerKind::Link {
             let session = Session::for_link(Arc::clone(&guard.client));
             return Self::with_state(guard, stream, MovableState::new(session));

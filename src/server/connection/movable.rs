@@ -33,7 +33,7 @@ pub(super) struct MovableState {
 
 impl MovableState {
     /// The state of a new connection.
-    pub fn new(session: Session) -> Self {
+    pub(crate) fn new(session: Session) -> Self {
         Self {
             session,
             scanner: Scanner::new(),

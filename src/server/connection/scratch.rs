@@ -75,7 +75,7 @@ impl WorkerContext {
 
     /// Removes the subscriptions of a closed connection: the first [`UNSUBSCRIBE_BATCH`] now, the others in
     /// later ticks.
-    pub fn end_subscriptions(&self, client: Arc<Client>, mut subscriptions: Subscriptions) {
+    pub(crate) fn end_subscriptions(&self, client: Arc<Client>, mut subscriptions: Subscriptions) {
         if subscriptions.unsubscribe_up_to(&self.hub, &client, UNSUBSCRIBE_BATCH) {
             self.ending_subscriptions.borrow_mut().push_back((client, subscriptions));
         }
@@ -96,7 +96,7 @@ pub struct Scratch {
 }
 
 /// The parts of a [`Scratch`] that the execution of requests needs, whose input may lie in another part.
-pub struct Executor<'a> {
+pub(crate) struct Executor<'a> {
     pub worker: &'a mut WorkerLocal,
     pub scanned: &'a mut ScannedRequests,
     pub output: &'a mut Reply,
@@ -126,7 +126,7 @@ impl Drop for ClientGuard {
 /// none. Between two polls `output` is empty, unless a handler panicked and left part of another client's reply.
 /// That part is discarded.
 #[inline(always)]
-pub fn reply_buffer<'a>(
+pub(crate) fn reply_buffer<'a>(
     unsent: &'a mut Option<Box<Reply>>,
     output: &'a mut Reply,
     protocol: Proto,

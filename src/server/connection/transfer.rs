@@ -29,7 +29,7 @@ use larder_hub::clients::Client;
 use larder_resp::reply::Reply;
 
 /// A connection, or nothing after it has moved to another thread.
-pub struct ConnectionSlot {
+pub(crate) struct ConnectionSlot {
     pub client: Arc<Client>,
     /// Monotonic time at which the connection came from another worker.
     pub moved_ns: Option<u64>,
@@ -42,7 +42,7 @@ pub struct ConnectionSlot {
 
 /// When a connection leaves its thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandoffTiming {
+pub(crate) enum HandoffTiming {
     /// At once. Only clients that are blocked on another node stay.
     Now,
     /// As soon as no reply from another node is outstanding.
@@ -53,7 +53,7 @@ pub enum HandoffTiming {
 
 impl ConnectionSlot {
     /// The slot of a new connection.
-    pub fn new(connection: Connection, moved_ns: Option<u64>) -> Rc<Self> {
+    pub(crate) fn new(connection: Connection, moved_ns: Option<u64>) -> Rc<Self> {
         let ClientGuard { client, context, .. } = &connection.guard;
         let client = Arc::clone(client);
         let context = Rc::clone(context);
@@ -68,13 +68,13 @@ impl ConnectionSlot {
     }
 
     /// Number of the client's commands since the last call.
-    pub fn take_new_commands(&self) -> u64 {
+    pub(crate) fn take_new_commands(&self) -> u64 {
         let commands = self.client.commands.get();
         commands - self.known_commands.replace(commands)
     }
 
     /// Whether the connection is here, its task is not running, and `timing` lets it go.
-    pub fn may_leave(&self, timing: HandoffTiming) -> bool {
+    pub(crate) fn may_leave(&self, timing: HandoffTiming) -> bool {
         let Ok(held) = self.connection.try_borrow() else { return false };
         let Some(connection) = held.as_ref() else { return false };
         let MovableState { session, blocked, .. } = &connection.movable;
@@ -89,7 +89,7 @@ impl ConnectionSlot {
     }
 
     /// Takes the connection out for another thread, if it [may leave](Self::may_leave).
-    pub fn take(&self, timing: HandoffTiming) -> Option<Handoff> {
+    pub(crate) fn take(&self, timing: HandoffTiming) -> Option<Handoff> {
         if !self.may_leave(timing) {
             return None;
         }
@@ -97,7 +97,7 @@ impl ConnectionSlot {
     }
 
     /// Whether the connection has moved.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.connection.try_borrow().is_ok_and(|held| held.is_none())
     }
 }
@@ -117,7 +117,7 @@ impl Drop for ConnectionSlot {
 }
 
 /// The task of a connection.
-pub struct ConnectionTask(pub Rc<ConnectionSlot>);
+pub(crate) struct ConnectionTask(pub Rc<ConnectionSlot>);
 
 impl Future for ConnectionTask {
     type Output = ();
@@ -195,7 +195,7 @@ impl Connection {
     }
 
     /// Continues a connection on this thread.
-    pub fn resume(guard: ClientGuard, stream: ClientStream, moved: MovedConnection) -> Self {
+    pub(crate) fn resume(guard: ClientGuard, stream: ClientStream, moved: MovedConnection) -> Self {
         let now_ms = guard.context.hub.clock.wall_ms();
         let mut connection = Self::with_state(guard, stream, moved.movable);
         // A pause that still lasts starts again before the next request.

@@ -13,26 +13,26 @@ use larder_hub::Hub;
 use larder_hub::clients::{Client, flag};
 
 /// Replies up to this length are never dropped, so a client always learns the result of a write.
-pub const SHORT_REPLY_BYTES: usize = 1024;
+pub(crate) const SHORT_REPLY_BYTES: usize = 1024;
 
 /// The client that pays for some memory.
-pub struct Account {
+pub(crate) struct Account {
     hub: Arc<Hub>,
     client: Arc<Client>,
 }
 
 impl Account {
-    pub fn new(hub: &Arc<Hub>, client: &Arc<Client>) -> Rc<Self> {
+    pub(crate) fn new(hub: &Arc<Hub>, client: &Arc<Client>) -> Rc<Self> {
         Rc::new(Self { hub: Arc::clone(hub), client: Arc::clone(client) })
     }
 
     /// The sum of all charges.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.client.gateway_bytes.load(Ordering::Relaxed)
     }
 
     /// The longest further reply that fits. Replies that will be copied may fill only half of the limit.
-    pub fn room_bytes(&self, is_copied: bool) -> usize {
+    pub(crate) fn room_bytes(&self, is_copied: bool) -> usize {
         if self.client.is_gone() {
             return SHORT_REPLY_BYTES;
         }
@@ -46,27 +46,27 @@ impl Account {
 
     /// Updates the client's share at once, which may evict it or others. Otherwise its connection does that when it
     /// waits. The caller holds no lock.
-    pub fn report(&self) {
+    pub(crate) fn report(&self) {
         self.hub.count_client_memory(&self.client, self.hub.config.load().clients_limit_bytes());
     }
 }
 
 /// Bytes that count for a client until this value is dropped.
 #[derive(Default)]
-pub struct Charge {
+pub(crate) struct Charge {
     account: Option<Rc<Account>>,
     bytes: usize,
 }
 
 impl Charge {
-    pub fn new(account: &Rc<Account>, bytes: usize) -> Self {
+    pub(crate) fn new(account: &Rc<Account>, bytes: usize) -> Self {
         let mut charge = Self::default();
         charge.add(account, bytes);
         charge
     }
 
     /// Counts more bytes, always for the same client.
-    pub fn add(&mut self, account: &Rc<Account>, bytes: usize) {
+    pub(crate) fn add(&mut self, account: &Rc<Account>, bytes: usize) {
         self.account.get_or_insert_with(|| Rc::clone(account));
         self.bytes += bytes;
         account.client.gateway_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -83,18 +83,18 @@ impl Drop for Charge {
 
 /// The reply to a part, with its charge.
 #[derive(Default)]
-pub struct PartReply {
+pub(crate) struct PartReply {
     pub bytes: Vec<u8>,
     _charge: Charge,
 }
 
 impl PartReply {
-    pub fn new(account: &Rc<Account>, bytes: Vec<u8>) -> Self {
+    pub(crate) fn new(account: &Rc<Account>, bytes: Vec<u8>) -> Self {
         Self { _charge: Charge::new(account, bytes.len()), bytes }
     }
 
     /// A short reply of the gateway itself, which the charge of its request covers.
-    pub fn short(bytes: impl Into<Vec<u8>>) -> Self {
+    pub(crate) fn short(bytes: impl Into<Vec<u8>>) -> Self {
         Self { bytes: bytes.into(), _charge: Charge::default() }
     }
 }

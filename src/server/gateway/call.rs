@@ -11,7 +11,7 @@ use larder_base::limits::{GATEWAY_REPLY_GUESS_BYTES, GATEWAY_REPLY_RESET_BYTES};
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 
 /// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client share it.
-pub struct ReplyNotifier {
+pub(crate) struct ReplyNotifier {
     waker: Waker,
     pub account: Rc<Account>,
     /// A pending request will copy its replies, to merge them or to send them on.
@@ -30,7 +30,7 @@ pub struct ReplyNotifier {
 
 impl ReplyNotifier {
     /// Creates the notifier of the task that `waker` wakes.
-    pub fn new(waker: Waker, account: Rc<Account>) -> Rc<Self> {
+    pub(crate) fn new(waker: Waker, account: Rc<Account>) -> Rc<Self> {
         let expected_bytes = Cell::new(GATEWAY_REPLY_GUESS_BYTES);
         Rc::new(Self {
             waker,
@@ -45,12 +45,12 @@ impl ReplyNotifier {
     }
 
     /// The longest further reply that the client has room for.
-    pub fn room_bytes(&self) -> usize {
+    pub(crate) fn room_bytes(&self) -> usize {
         self.account.room_bytes(self.copies_replies.get())
     }
 
     /// Prepares for the client's next pipeline, when no request is pending.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.copies_replies.set(false);
         self.expected_reply_bytes.set(self.expected_reply_bytes.get().max(GATEWAY_REPLY_RESET_BYTES));
     }
@@ -62,13 +62,13 @@ impl ReplyNotifier {
     }
 
     /// Polls the client's task again.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.waker.wake_by_ref();
     }
 }
 
 /// Result of a forwarded request.
-pub enum CallOutcome {
+pub(crate) enum CallOutcome {
     Pending,
     Reply(PartReply),
     /// The node does not serve the slot now, and has not executed the request.
@@ -80,7 +80,7 @@ pub enum CallOutcome {
 }
 
 /// Forwarded request that the client waits for.
-pub struct UpstreamCall {
+pub(crate) struct UpstreamCall {
     notifier: Rc<ReplyNotifier>,
     outcome: RefCell<CallOutcome>,
     /// The part of a long reply that has arrived.
@@ -96,7 +96,7 @@ impl Drop for UpstreamCall {
 
 impl UpstreamCall {
     /// Creates a request without a result.
-    pub fn new(notifier: &Rc<ReplyNotifier>) -> Rc<Self> {
+    pub(crate) fn new(notifier: &Rc<ReplyNotifier>) -> Rc<Self> {
         Rc::new(Self {
             notifier: Rc::clone(notifier),
             outcome: RefCell::new(CallOutcome::Pending),
@@ -106,7 +106,7 @@ impl UpstreamCall {
     }
 
     /// Takes the result and leaves `Pending`.
-    pub fn take(&self) -> CallOutcome {
+    pub(crate) fn take(&self) -> CallOutcome {
         let outcome = self.outcome.replace(CallOutcome::Pending);
         if let CallOutcome::Reply(reply) = &outcome {
             self.notifier.buffered_bytes.set(self.notifier.buffered_bytes.get() - reply.len());
@@ -115,7 +115,7 @@ impl UpstreamCall {
     }
 
     /// Waits for the result. The notifier of the call must wake the present task.
-    pub fn outcome(&self) -> impl Future<Output = CallOutcome> {
+    pub(crate) fn outcome(&self) -> impl Future<Output = CallOutcome> {
         poll_fn(move |_| match self.take() {
             CallOutcome::Pending => Poll::Pending,
             outcome => Poll::Ready(outcome),
@@ -123,7 +123,7 @@ impl UpstreamCall {
     }
 
     /// Takes the reply, unless the request has failed or was refused.
-    pub fn take_reply(&self) -> Option<PartReply> {
+    pub(crate) fn take_reply(&self) -> Option<PartReply> {
         if !matches!(&*self.outcome.borrow(), CallOutcome::Reply(_)) {
             return None;
         }
@@ -134,30 +134,30 @@ impl UpstreamCall {
     }
 
     /// Whether the upstream failed after the request was sent.
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         matches!(*self.outcome.borrow(), CallOutcome::Lost)
     }
 
     /// Whether its upstream has failed.
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         matches!(*self.outcome.borrow(), CallOutcome::Unsent | CallOutcome::Lost)
     }
 
     /// Whether its upstream has been silent for long, and has not answered it since.
-    pub fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         self.is_overdue.get() && matches!(*self.outcome.borrow(), CallOutcome::Pending)
     }
 
     /// Tells the client that the upstream has been silent for long.
     #[cold]
-    pub fn mark_overdue(&self) {
+    pub(crate) fn mark_overdue(&self) {
         self.is_overdue.set(true);
         self.notifier.has_overdue.set(true);
         self.notifier.wake();
     }
 
     /// Counts the `bytes` of an incomplete reply. Returns false if the reply must be dropped.
-    pub fn count_arrived(self: &Rc<Self>, bytes: usize) -> bool {
+    pub(crate) fn count_arrived(self: &Rc<Self>, bytes: usize) -> bool {
         drop(self.arrived.take());
         // A client that has left no longer holds the call.
         let is_kept = Rc::strong_count(self) > 1 && bytes <= self.notifier.room_bytes();
@@ -169,7 +169,7 @@ impl UpstreamCall {
     }
 
     /// Completes the request with a reply, or with an error if the client has no room for it.
-    pub fn complete_with(&self, reply: Cow<'_, [u8]>) {
+    pub(crate) fn complete_with(&self, reply: Cow<'_, [u8]>) {
         drop(self.arrived.take());
         let reply = if reply.len() <= SHORT_REPLY_BYTES || reply.len() <= self.notifier.room_bytes() {
             PartReply::new(&self.notifier.account, reply.into_owned())
@@ -180,7 +180,7 @@ impl UpstreamCall {
     }
 
     /// Sets the result and wakes the client.
-    pub fn complete(&self, outcome: CallOutcome) {
+    pub(crate) fn complete(&self, outcome: CallOutcome) {
         drop(self.arrived.take());
         match &outcome {
             CallOutcome::Reply(reply) => self.notifier.note_reply(reply.len()),

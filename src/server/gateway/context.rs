@@ -7,7 +7,7 @@ use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 
 /// Parts of the connection and its worker that the gateway needs.
-pub struct GatewayContext<'a> {
+pub(crate) struct GatewayContext<'a> {
     pub upstreams: &'a Rc<UpstreamPool>,
     pub worker: &'a mut WorkerLocal,
     pub session: &'a mut Session,

@@ -30,7 +30,7 @@ use larder_resp::reply_framing::{ReplyFramer, split_elements};
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// Opens the feeds that clients need, for as long as the worker runs.
-pub async fn maintain_feeds(hub: Arc<Hub>) {
+pub(crate) async fn maintain_feeds(hub: Arc<Hub>) {
     let mut tasks: HashMap<(SocketAddr, FeedKind), JoinHandle<()>> = HashMap::new();
     loop {
         let requested = hub.tracking.feeds.requested();

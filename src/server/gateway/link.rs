@@ -13,7 +13,7 @@ use larder_command::core::session::Session;
 use larder_hub::Hub;
 
 /// Opens a link to the member with this peer address. Fails if another process has the address.
-pub async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocket>> {
+pub(crate) async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocket>> {
     let link = hub.cluster.gateway_links.dial(address).await?;
     let has_address = |member: &Member| member.peer_address == address;
     if !hub.cluster.router.view().table.member(link.node).is_some_and(has_address) {
@@ -27,7 +27,7 @@ pub async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocke
 
 /// A client of the gateway and its user, for the node that checks its scripts and logs its commands.
 #[derive(Debug)]
-pub struct Caller {
+pub(crate) struct Caller {
     user: String,
     pub user_id: u64,
     is_restricted: bool,
@@ -37,7 +37,7 @@ pub struct Caller {
 
 impl Caller {
     /// The caller of a session. `last` keeps it for the session's next request.
-    pub fn of(session: &Session, last: &mut Option<Rc<Self>>) -> Rc<Self> {
+    pub(crate) fn of(session: &Session, last: &mut Option<Rc<Self>>) -> Rc<Self> {
         let login = session.login.user.as_deref();
         let user = login.map_or("", |user| user.name.as_str());
         let is_restricted = login.is_some_and(|user| !user.is_unrestricted());

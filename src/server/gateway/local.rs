@@ -20,7 +20,7 @@ use larder_resp::reply_framing::ReplyFramer;
 use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Runs a part as a link to this node would. Returns `None` if the slot is not served here now.
-pub fn run_locally(
+pub(crate) fn run_locally(
     context: &mut GatewayContext<'_>,
     proto: Proto,
     part: &mut RequestPart,

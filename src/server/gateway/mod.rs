@@ -52,15 +52,15 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-pub use crate::gateway::context::GatewayContext;
+pub(crate) use crate::gateway::context::GatewayContext;
 use crate::gateway::feeds::maintain_feeds;
-pub use crate::gateway::pipeline::Pipeline;
-pub use crate::gateway::pool::UpstreamPool;
+pub(crate) use crate::gateway::pipeline::Pipeline;
+pub(crate) use crate::gateway::pool::UpstreamPool;
 use larder_base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
 
 /// Closes unused upstreams for as long as the worker runs. One worker of a node with a gateway also receives the
 /// invalidations of other nodes.
-pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
+pub(crate) async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
     if receives_invalidations {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }

@@ -28,7 +28,7 @@ const TRACK_REQUEST_BYTES: usize = 80;
 const PART_BYTES: usize = 384;
 
 /// State of a part.
-pub enum PartState {
+pub(crate) enum PartState {
     Unsent,
     /// Waits for an earlier request of the same slot before it is sent again.
     Deferred,
@@ -38,13 +38,13 @@ pub enum PartState {
 
 impl PartState {
     /// The state of a part whose reply is this error.
-    pub fn failed(error: &Error) -> Self {
+    pub(crate) fn failed(error: &Error) -> Self {
         Self::Done(PartReply::short(format!("-{error}\r\n")))
     }
 }
 
 /// One or more requests to one node.
-pub struct RequestPart {
+pub(crate) struct RequestPart {
     pub target: PartTarget,
     /// Address of the owner that a refusal has named.
     pub moved_to: Option<SocketAddr>,
@@ -80,7 +80,7 @@ impl From<PlannedPart> for RequestPart {
 
 impl RequestPart {
     /// Creates an unsent part.
-    pub fn new(target: PartTarget, bytes: Bytes, requests: u32) -> Self {
+    pub(crate) fn new(target: PartTarget, bytes: Bytes, requests: u32) -> Self {
         let state = PartState::Unsent;
         Self {
             target,
@@ -101,12 +101,12 @@ impl RequestPart {
     }
 
     /// Slot of its keys; `None` for a part that concerns a whole node.
-    pub fn slot(&self) -> Option<Slot> {
+    pub(crate) fn slot(&self) -> Option<Slot> {
         self.target.slot()
     }
 
     /// Sends the part over an upstream.
-    pub fn send(&mut self, hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
+    pub(crate) fn send(&mut self, hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
         if let Some(caller) = &self.caller {
             upstream.set_caller(caller);
         }
@@ -129,7 +129,7 @@ impl RequestPart {
     }
 
     /// Reply of a completed part.
-    pub fn reply(&self) -> Option<&[u8]> {
+    pub(crate) fn reply(&self) -> Option<&[u8]> {
         match &self.state {
             PartState::Done(reply) => Some(&reply.bytes),
             _ => None,
@@ -139,7 +139,7 @@ impl RequestPart {
 
 /// Kind of a request, which decides about its upstream and its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestKind {
+pub(crate) enum RequestKind {
     Plain,
     /// WATCH on a dedicated upstream. After a failure it takes a new one, and EXEC reports the loss of earlier keys.
     Watch,
@@ -153,7 +153,7 @@ pub enum RequestKind {
 }
 
 /// Forwarded request of one client.
-pub struct PendingRequest {
+pub(crate) struct PendingRequest {
     pub parts: SmallVec<[RequestPart; 1]>,
     pub merge: MergeRule,
     /// Present for a command on all slots. The parts are those of its present round.
@@ -173,7 +173,12 @@ pub struct PendingRequest {
 
 impl PendingRequest {
     /// Creates a request from its parts.
-    pub fn new(kind: RequestKind, parts: SmallVec<[RequestPart; 1]>, merge: MergeRule, writes: bool) -> Self {
+    pub(crate) fn new(
+        kind: RequestKind,
+        parts: SmallVec<[RequestPart; 1]>,
+        merge: MergeRule,
+        writes: bool,
+    ) -> Self {
         Self {
             parts,
             merge,
@@ -188,19 +193,23 @@ impl PendingRequest {
     }
 
     /// Creates a request with a single part, whose reply is passed on unchanged.
-    pub fn single(kind: RequestKind, part: RequestPart, writes: bool) -> Self {
+    pub(crate) fn single(kind: RequestKind, part: RequestPart, writes: bool) -> Self {
         Self::new(kind, smallvec![part], MergeRule::AsIs, writes)
     }
 
     /// Counts its parts for the client, and those that will be sent `later`.
-    pub fn charge_parts<'a>(&mut self, account: &Rc<Account>, later: impl Iterator<Item = &'a PlannedPart>) {
+    pub(crate) fn charge_parts<'a>(
+        &mut self,
+        account: &Rc<Account>,
+        later: impl Iterator<Item = &'a PlannedPart>,
+    ) {
         let lengths =
             self.parts.iter().map(|part| part.bytes.len()).chain(later.map(|part| part.bytes.len()));
         self.charge.add(account, lengths.map(|length| PART_BYTES + length).sum());
     }
 
     /// Writes the merged reply and the output that follows it. All parts must be done.
-    pub fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
+    pub(crate) fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
         // The mark of a provisional reply is for the gateway only, and no client could parse it.
         debug_assert!(
             self.parts.iter().all(|part| part.reply().is_some()),
@@ -234,7 +243,12 @@ impl PendingRequest {
 
     /// Ends a round of a command on all slots, whose parts must be done. Returns whether slots are missing, and the
     /// request has new parts to send for them.
-    pub fn begin_next_round(&mut self, worker: &WorkerLocal, client: &Client, account: &Rc<Account>) -> bool {
+    pub(crate) fn begin_next_round(
+        &mut self,
+        worker: &WorkerLocal,
+        client: &Client,
+        account: &Rc<Account>,
+    ) -> bool {
         let Some(coverage) = &mut self.coverage else { return false };
         debug_assert!(
             self.parts.iter().all(|part| part.reply().is_some()),
@@ -257,7 +271,7 @@ impl PendingRequest {
     }
 
     /// Collects the ordinary replies of its parts. Returns whether all parts are done.
-    pub fn collect_replies(&mut self) -> bool {
+    pub(crate) fn collect_replies(&mut self) -> bool {
         let mut done = true;
         for part in &mut self.parts {
             match &part.state {

@@ -66,17 +66,17 @@ impl UpstreamPool {
     }
 
     /// Returns the shared upstream with this key, and opens it if necessary. Right after a failure it is closed.
-    pub fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+    pub(crate) fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         self.find_or_open(&self.shared, key, Purpose::Requests)
     }
 
     /// As [`Self::shared_upstream`], for the detour of a read.
-    pub fn detour_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+    pub(crate) fn detour_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         self.find_or_open(&self.for_detours, key, Purpose::Requests)
     }
 
     /// As [`Self::shared_upstream`], for a read from a replica.
-    pub fn replica_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+    pub(crate) fn replica_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         self.find_or_open(&self.for_replicas, key, Purpose::Copies)
     }
 
@@ -91,12 +91,12 @@ impl UpstreamPool {
     }
 
     /// Whether the shared upstream with this key has had input within the [patience](Self::patience).
-    pub fn has_answered_lately(&self, key: UpstreamKey) -> bool {
+    pub(crate) fn has_answered_lately(&self, key: UpstreamKey) -> bool {
         self.shared.borrow().get(&key).is_some_and(|upstream| upstream.has_answered_within(self.patience()))
     }
 
     /// Marks the calls on silent shared upstreams, so that reads take a detour.
-    pub fn mark_overdue_calls(&self) {
+    pub(crate) fn mark_overdue_calls(&self) {
         let patience = self.patience();
         for upstream in self.shared.borrow().values().filter(|upstream| upstream.is_silent_for(patience)) {
             upstream.mark_overdue();
@@ -118,7 +118,7 @@ impl UpstreamPool {
 
     /// Returns an upstream for scripts that responds quickly. If there can be no more, it is the one with the
     /// fewest requests.
-    pub fn script_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+    pub(crate) fn script_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         let mut upstreams = self.for_scripts.borrow_mut();
         let upstreams = upstreams.entry(key).or_default();
         upstreams.retain(|upstream| !upstream.is_closed());
@@ -137,14 +137,14 @@ impl UpstreamPool {
     }
 
     /// Opens an upstream for a single client.
-    pub fn dedicated_upstream(&self, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
+    pub(crate) fn dedicated_upstream(&self, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
         let upstream = self.open(key, purpose);
         self.dedicated.borrow_mut().push(Rc::downgrade(&upstream));
         upstream
     }
 
     /// Returns an upstream on which a single client can watch keys: a spare one, or else a new one.
-    pub fn watcher(self: &Rc<Self>, key: UpstreamKey) -> Watcher {
+    pub(crate) fn watcher(self: &Rc<Self>, key: UpstreamKey) -> Watcher {
         let mut spare = self.spare.borrow_mut();
         spare.retain(|upstream| !upstream.is_closed());
         let upstream = match spare.iter().rposition(|upstream| upstream.key() == key) {
@@ -156,7 +156,7 @@ impl UpstreamPool {
     }
 
     /// Closes the upstreams that several clients share, and the spare ones. Their pending requests fail.
-    pub fn close_shared(&self) {
+    pub(crate) fn close_shared(&self) {
         let keyed = self.keyed().map(RefCell::take);
         let for_scripts = self.for_scripts.take();
         for upstream in keyed.iter().flat_map(HashMap::values).chain(for_scripts.values().flatten()) {
@@ -169,7 +169,7 @@ impl UpstreamPool {
     }
 
     /// Waits until the pool has an upstream.
-    pub async fn wait_until_used(&self) {
+    pub(crate) async fn wait_until_used(&self) {
         let is_empty = self.keyed().iter().all(|upstreams| upstreams.borrow().is_empty())
             && self.for_scripts.borrow().is_empty()
             && self.dedicated.borrow().is_empty();
@@ -179,13 +179,13 @@ impl UpstreamPool {
     }
 
     /// Whether a shared upstream is silent.
-    pub fn has_silent_upstream(&self) -> bool {
+    pub(crate) fn has_silent_upstream(&self) -> bool {
         let now_ns = self.hub.clock.mono_ns();
         self.shared.borrow().values().any(|upstream| upstream.is_silent(now_ns))
     }
 
     /// Closes upstreams that are unused, or whose node is silent or has left the cluster.
-    pub fn close_stale(&self) {
+    pub(crate) fn close_stale(&self) {
         let view = self.hub.cluster.router.view();
         let now_ns = self.hub.clock.mono_ns();
         let is_usable = |upstream: &Upstream| {
@@ -218,7 +218,7 @@ impl UpstreamPool {
 }
 
 /// An upstream on which one client watches keys. Dropping it ends the watch, and fails its pending requests.
-pub struct Watcher {
+pub(crate) struct Watcher {
     pool: Rc<UpstreamPool>,
     upstream: Rc<Upstream>,
 }

@@ -29,7 +29,7 @@ use larder_hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
 use larder_resp::error::Error;
 
 /// Upstream for the blocking commands of one client.
-pub struct DedicatedUpstream {
+pub(crate) struct DedicatedUpstream {
     upstream: Rc<Upstream>,
     /// The upstream's client id on the other node, and the request that asks for it.
     client_id: Option<u64>,
@@ -44,24 +44,24 @@ impl Drop for DedicatedUpstream {
 
 impl DedicatedUpstream {
     /// Opens the upstream and asks for its client id.
-    pub fn open(pool: &UpstreamPool, notifier: &Rc<ReplyNotifier>, key: UpstreamKey) -> Self {
+    pub(crate) fn open(pool: &UpstreamPool, notifier: &Rc<ReplyNotifier>, key: UpstreamKey) -> Self {
         let upstream = pool.dedicated_upstream(key, Purpose::Blocking);
         let id_request = upstream.send(notifier, &CLIENT_ID_REQUEST.into(), 1);
         Self { upstream, client_id: None, id_request }
     }
 
     /// Whether it has this key, and is still open.
-    pub fn matches(&self, key: UpstreamKey) -> bool {
+    pub(crate) fn matches(&self, key: UpstreamKey) -> bool {
         self.upstream.key() == key && !self.upstream.is_closed()
     }
 
     /// Names the user of the next command, which may take a fill lease.
-    pub fn set_user(&self, caller: &Rc<Caller>) {
+    pub(crate) fn set_user(&self, caller: &Rc<Caller>) {
         self.upstream.set_user(caller);
     }
 
     /// Ends the wait, so that the upstream's idle timeout applies again.
-    pub fn end_wait(&self) {
+    pub(crate) fn end_wait(&self) {
         self.upstream.end_wait();
     }
 
@@ -76,7 +76,7 @@ impl DedicatedUpstream {
 }
 
 /// Marks a client as blocked while it waits for a key of another node, so that CLIENT UNBLOCK finds it.
-pub struct RemoteWaiter {
+pub(crate) struct RemoteWaiter {
     hub: Arc<Hub>,
     waiter: Arc<Waiter>,
 }
@@ -90,13 +90,13 @@ impl Drop for RemoteWaiter {
 
 impl RemoteWaiter {
     /// Marks the client as blocked, until the result is dropped.
-    pub fn register(hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
+    pub(crate) fn register(hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
         hub.clients.set_blocked(client, true);
         Self { hub: Arc::clone(hub), waiter: hub.clients.blocked.register_remote(client) }
     }
 
     /// Returns the reason of a CLIENT UNBLOCK for this client, once. It is never `Retry`.
-    pub fn take_unblock(&self) -> Option<UnblockReason> {
+    pub(crate) fn take_unblock(&self) -> Option<UnblockReason> {
         let Some(WaitState::Unblocked(occupant, reason)) = self.waiter.take_result() else { return None };
         if reason == UnblockReason::Retry {
             // The other node reports whether the slot has moved.
@@ -108,7 +108,7 @@ impl RemoteWaiter {
 }
 
 /// Client that is blocked on another node.
-pub struct RemoteBlock {
+pub(crate) struct RemoteBlock {
     waiter: RemoteWaiter,
     command: RemoteBlockingCommand,
     /// Requests for the last ids that `$` stands for in XREAD, by argument index.
@@ -125,7 +125,7 @@ pub struct RemoteBlock {
 
 impl RemoteBlock {
     /// Marks the client as blocked.
-    pub fn begin(hub: &Arc<Hub>, client: &Arc<Client>, command: RemoteBlockingCommand) -> Self {
+    pub(crate) fn begin(hub: &Arc<Hub>, client: &Arc<Client>, command: RemoteBlockingCommand) -> Self {
         client.last_command.store(command.command().id as u32, Ordering::Relaxed);
         Self {
             waiter: RemoteWaiter::register(hub, client),
@@ -139,12 +139,12 @@ impl RemoteBlock {
     }
 
     /// Unix time at which the command's timeout expires.
-    pub fn deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
         self.command.deadline_ms()
     }
 
     /// Sends the command with its remaining timeout.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         dedicated: &DedicatedUpstream,
         notifier: &Rc<ReplyNotifier>,
@@ -174,7 +174,7 @@ impl RemoteBlock {
 
     /// Unblocks the client if its ACL user may no longer run the command. The other node cannot check that, because a
     /// link has no user.
-    pub fn check_permission(&mut self, context: &mut GatewayContext<'_>) {
+    pub(crate) fn check_permission(&mut self, context: &mut GatewayContext<'_>) {
         if self.denial.is_some() {
             return;
         }
@@ -188,13 +188,13 @@ impl RemoteBlock {
     }
 
     /// The final state of the request if the user has lost the permission. The command must not be sent again then.
-    pub fn denied_state(&self) -> Option<PartState> {
+    pub(crate) fn denied_state(&self) -> Option<PartState> {
         self.denial.as_ref().map(PartState::failed)
     }
 
     /// Replaces the reply of a finished request by NOPERM, if the user has lost the permission during the wait. An element
     /// that was popped at that moment is delivered, because it would be lost otherwise.
-    pub fn report_denial(&self, request: &mut PendingRequest) {
+    pub(crate) fn report_denial(&self, request: &mut PendingRequest) {
         let only_reads =
             self.command.command().spec.blocking.is_some_and(|rule| rule.waits_for == WaitKind::Fill);
         if let (Some(denied), [part]) = (self.denied_state(), &mut request.parts[..])
@@ -205,7 +205,7 @@ impl RemoteBlock {
     }
 
     /// Forwards CLIENT UNBLOCK. Returns whether it must be repeated later, when `fired` is set.
-    pub fn forward_unblock(
+    pub(crate) fn forward_unblock(
         &mut self,
         dedicated: &mut DedicatedUpstream,
         pool: &UpstreamPool,

@@ -8,7 +8,7 @@ use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_resp::reply_framing::ReplyFramer;
 
 /// Input that does not contain a complete reply yet.
-pub struct ReplyBuffer {
+pub(crate) struct ReplyBuffer {
     pub bytes: Vec<u8>,
     framer: ReplyFramer,
     /// The start of the incomplete reply was dropped.
@@ -16,12 +16,12 @@ pub struct ReplyBuffer {
 }
 
 impl ReplyBuffer {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { bytes: Vec::new(), framer: ReplyFramer::with_long_lines(), is_dropping: false }
     }
 
     /// Passes each complete reply to `complete`. An error takes the place of a dropped one.
-    pub fn take_replies(
+    pub(crate) fn take_replies(
         &mut self,
         mut complete: impl FnMut(Cow<'_, [u8]>) -> io::Result<()>,
     ) -> io::Result<()> {
@@ -53,7 +53,7 @@ impl ReplyBuffer {
 
     /// Drops the incomplete reply unless `is_kept` accepts its present length. The first bytes belong to the upstream's
     /// own buffer, so no refusal is ever dropped.
-    pub fn limit_incomplete(&mut self, is_kept: impl FnOnce(usize) -> bool) {
+    pub(crate) fn limit_incomplete(&mut self, is_kept: impl FnOnce(usize) -> bool) {
         if !self.is_dropping && (self.bytes.len() <= GATEWAY_READ_BYTES || is_kept(self.bytes.len())) {
             return;
         }

@@ -17,14 +17,15 @@ use larder_resp::reply::Proto;
 
 /// Longest hold for a client that leaves. It has probably timed out, and a late write could undo a newer one of its next
 /// connection. But a client that only has nothing more to send must get through a migration.
-pub const LEAVING_HOLD_MS: u64 = 500;
+pub(crate) const LEAVING_HOLD_MS: u64 = 500;
 
 /// Reply to a write with an unknown result.
-pub const REPLY_LOST: &[u8] = b"-ERR The gateway lost the connection to the node that serves this slot. \
+pub(crate) const REPLY_LOST: &[u8] =
+    b"-ERR The gateway lost the connection to the node that serves this slot. \
     The command may or may not have been executed\r\n";
 
 /// Facts about the request that the decision depends on.
-pub struct RetryPolicy<'a> {
+pub(crate) struct RetryPolicy<'a> {
     pub view: &'a RoutingView,
     pub proto: Proto,
     pub kind: RequestKind,
@@ -38,7 +39,12 @@ pub struct RetryPolicy<'a> {
 
 impl RetryPolicy<'_> {
     /// Decides about a part without an ordinary reply.
-    pub fn decide(&self, worker: &WorkerLocal, part: &mut RequestPart, outcome: CallOutcome) -> PartState {
+    pub(crate) fn decide(
+        &self,
+        worker: &WorkerLocal,
+        part: &mut RequestPart,
+        outcome: CallOutcome,
+    ) -> PartState {
         debug_assert!(
             !matches!(outcome, CallOutcome::Pending | CallOutcome::Reply(_)),
             "only a part that has failed is retried"
@@ -100,7 +106,7 @@ impl RetryPolicy<'_> {
 }
 
 /// As [`Hold::check`], and counts the error.
-pub fn check_hold(hub: &Hub, hold: Hold, now_ms: u64) -> Result<(), Error> {
+pub(crate) fn check_hold(hub: &Hub, hold: Hold, now_ms: u64) -> Result<(), Error> {
     let checked = hold.check(hub, now_ms);
     if checked.is_err() {
         increment(&hub.cluster.gateway.errors);
@@ -109,7 +115,7 @@ pub fn check_hold(hub: &Hub, hold: Hold, now_ms: u64) -> Result<(), Error> {
 }
 
 /// Continues a request to all nodes without those that have failed or left while it was held.
-pub fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest) {
+pub(crate) fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest) {
     let is_absent = |part: &RequestPart| {
         part.slot().is_none() && !part.target.member(view).is_some_and(Member::is_present)
     };
@@ -136,7 +142,7 @@ pub fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest) {
 }
 
 /// Fails the parts of a request that this thread will not receive a reply for.
-pub fn fail_unanswered(hub: &Hub, request: &mut PendingRequest) {
+pub(crate) fn fail_unanswered(hub: &Hub, request: &mut PendingRequest) {
     for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
         increment(&hub.cluster.gateway.errors);
         part.state = PartState::Done(PartReply::short(REPLY_LOST));
@@ -145,7 +151,7 @@ pub fn fail_unanswered(hub: &Hub, request: &mut PendingRequest) {
 
 /// Fails reads whose upstream was lost if a later write on the same slot may have been executed. A retry would
 /// return data from after that write. The read gets the same error as the write.
-pub fn fail_overtaken_reads<'a>(
+pub(crate) fn fail_overtaken_reads<'a>(
     worker: &WorkerLocal,
     pending: impl DoubleEndedIterator<Item = &'a mut PendingRequest>,
 ) {

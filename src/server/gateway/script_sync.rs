@@ -16,7 +16,7 @@ use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Sends the scripts that `requests` need, unless they were sent over this upstream before.
 /// `requests` must be complete.
-pub fn sync_needed(hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>, requests: &[u8]) {
+pub(crate) fn sync_needed(hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>, requests: &[u8]) {
     let mut scanner = Scanner::new();
     let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
     let mut rest = requests;

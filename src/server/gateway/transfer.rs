@@ -54,7 +54,11 @@ enum StepError {
 }
 
 /// Starts the command. The reply completes the returned call.
-pub fn start(pool: &Rc<UpstreamPool>, client: &Rc<ReplyNotifier>, transfer: KeyTransfer) -> Rc<UpstreamCall> {
+pub(crate) fn start(
+    pool: &Rc<UpstreamPool>,
+    client: &Rc<ReplyNotifier>,
+    transfer: KeyTransfer,
+) -> Rc<UpstreamCall> {
     let pool = Rc::clone(pool);
     let call = UpstreamCall::new(client);
     let result = Rc::clone(&call);

@@ -67,7 +67,7 @@ const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 /// Each database has upstreams of its own, because its writes wait for replicas and it pauses as a whole. That must not
 /// delay the requests of other databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct UpstreamKey {
+pub(crate) struct UpstreamKey {
     /// Peer address of the other node.
     pub address: SocketAddr,
     pub proto: Proto,
@@ -77,7 +77,7 @@ pub struct UpstreamKey {
 
 /// Key of a script that was sent to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ScriptKey {
+pub(crate) struct ScriptKey {
     /// Number of SCRIPT FLUSH calls before it was loaded.
     pub flushes: u64,
     pub digest: ScriptDigest,
@@ -99,7 +99,7 @@ struct InFlight {
 
 /// Use of an upstream, which determines its timeouts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// Requests that are answered at once.
     #[default]
     Requests,
@@ -154,7 +154,7 @@ struct UpstreamState {
 }
 
 /// Pipelined connection to another node. The module documentation has its protocol and bounds.
-pub struct Upstream {
+pub(crate) struct Upstream {
     hub: Arc<Hub>,
     key: UpstreamKey,
     state: RefCell<UpstreamState>,
@@ -162,7 +162,7 @@ pub struct Upstream {
 
 impl Upstream {
     /// Opens a connection. Requests can be sent at once, and wait until it is established.
-    pub fn open(hub: &Arc<Hub>, key: UpstreamKey, purpose: Purpose) -> Rc<Self> {
+    pub(crate) fn open(hub: &Arc<Hub>, key: UpstreamKey, purpose: Purpose) -> Rc<Self> {
         let now_ns = hub.clock.mono_ns();
         let mut state = UpstreamState {
             purpose,
@@ -192,46 +192,46 @@ impl Upstream {
     }
 
     /// Peer address of the other node.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.key.address
     }
 
     /// Its node, protocol version and database.
-    pub fn key(&self) -> UpstreamKey {
+    pub(crate) fn key(&self) -> UpstreamKey {
         self.key
     }
 
     /// Whether the upstream has failed or was closed.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.state.borrow().closed
     }
 
     /// Whether the upstream has been closed for so long that a new one should be tried. Without this pause, the held requests
     /// of many clients would dial a dead node all the time.
-    pub fn needs_successor(&self) -> bool {
+    pub(crate) fn needs_successor(&self) -> bool {
         let state = self.state.borrow();
         state.closed && self.hub.clock.mono_ns() >= state.last_used_ns + GATEWAY_RETRY_MS * 1_000_000
     }
 
     /// Whether requests have been waiting for [`GATEWAY_SILENCE_MS`] without any input.
-    pub fn is_silent(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_silent(&self, now_ns: u64) -> bool {
         self.state.borrow().is_silent(now_ns)
     }
 
     /// Whether the limits for pending requests are reached. The last request may exceed `max_bytes`.
-    pub fn is_full(&self, max_bytes: usize) -> bool {
+    pub(crate) fn is_full(&self, max_bytes: usize) -> bool {
         let state = self.state.borrow();
         state.in_flight_bytes > max_bytes || state.in_flight.len() >= GATEWAY_UPSTREAM_REQUESTS
     }
 
     /// Whether it is full, and has been silent for so long that it may never have room again.
-    pub fn is_jammed(&self, max_bytes: usize) -> bool {
+    pub(crate) fn is_jammed(&self, max_bytes: usize) -> bool {
         self.state.borrow().is_overdue && self.is_full(max_bytes)
     }
 
     /// Whether another client may send a script behind the pending ones: they are few, and the last reply, or
     /// the first of them, is recent.
-    pub fn is_responsive(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_responsive(&self, now_ns: u64) -> bool {
         let state = self.state.borrow();
         let silent_ns = now_ns.saturating_sub(state.last_heard_ns);
         state.in_flight.is_empty()
@@ -239,12 +239,12 @@ impl Upstream {
     }
 
     /// Number of pending requests.
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.state.borrow().in_flight.len()
     }
 
     /// Sends `replies` complete requests. If the upstream is closed, they fail at once.
-    pub fn send(&self, notifier: &Rc<ReplyNotifier>, bytes: &Bytes, replies: u32) -> Rc<UpstreamCall> {
+    pub(crate) fn send(&self, notifier: &Rc<ReplyNotifier>, bytes: &Bytes, replies: u32) -> Rc<UpstreamCall> {
         let call = UpstreamCall::new(notifier);
         self.push(Some(Rc::clone(&call)), bytes, replies);
         call
@@ -281,12 +281,12 @@ impl Upstream {
     }
 
     /// Changes the timeouts for the requests that follow.
-    pub fn set_purpose(&self, purpose: Purpose) {
+    pub(crate) fn set_purpose(&self, purpose: Purpose) {
         self.state.borrow_mut().purpose = purpose;
     }
 
     /// Names the client of the requests that follow.
-    pub fn set_caller(&self, caller: &Rc<Caller>) {
+    pub(crate) fn set_caller(&self, caller: &Rc<Caller>) {
         let known = self.state.borrow_mut().caller.replace(Rc::clone(caller));
         if !known.is_some_and(|known| Rc::ptr_eq(&known, caller)) {
             self.push(None, &caller.message, 1);
@@ -294,7 +294,7 @@ impl Upstream {
     }
 
     /// As [`Self::set_caller`], for requests that need only the right user. Most clients have the same one.
-    pub fn set_user(&self, caller: &Rc<Caller>) {
+    pub(crate) fn set_user(&self, caller: &Rc<Caller>) {
         let known_id = self.state.borrow().caller.as_ref().map_or(0, |known| known.user_id);
         if known_id != caller.user_id {
             self.set_caller(caller);
@@ -303,7 +303,7 @@ impl Upstream {
 
     /// Names the connection of the requests that follow, for fill leases. With `None`, the last name stays, but the
     /// requests are no repetitions, whose reads would not be counted.
-    pub fn set_client(&self, client: Option<LinkClient>) {
+    pub(crate) fn set_client(&self, client: Option<LinkClient>) {
         let last = || self.state.borrow().client.map(|last| LinkClient { is_repeating: false, ..last });
         let Some(client) = client.or_else(last) else { return };
         if self.state.borrow_mut().client.replace(client) != Some(client) {
@@ -314,14 +314,14 @@ impl Upstream {
     }
 
     /// Whether requests have been waiting for this long without any input.
-    pub fn is_silent_for(&self, time: Duration) -> bool {
+    pub(crate) fn is_silent_for(&self, time: Duration) -> bool {
         let state = self.state.borrow();
         let silent_ns = self.hub.clock.mono_ns().saturating_sub(state.last_heard_ns);
         !state.in_flight.is_empty() && Duration::from_nanos(silent_ns) >= time
     }
 
     /// Whether input has arrived within this time.
-    pub fn has_answered_within(&self, time: Duration) -> bool {
+    pub(crate) fn has_answered_within(&self, time: Duration) -> bool {
         let since_ns = |input_ns| self.hub.clock.mono_ns().saturating_sub(input_ns);
         self.state
             .borrow()
@@ -330,7 +330,7 @@ impl Upstream {
     }
 
     /// Marks the pending calls as overdue, and also those that follow before the next input.
-    pub fn mark_overdue(&self) {
+    pub(crate) fn mark_overdue(&self) {
         let mut state = self.state.borrow_mut();
         if !std::mem::replace(&mut state.is_overdue, true) {
             for call in state.in_flight.iter().filter_map(|request| request.call.as_ref()) {
@@ -340,18 +340,18 @@ impl Upstream {
     }
 
     /// Ends the watch of all keys. From then on the upstream is closed when it is idle.
-    pub fn unwatch(&self) {
+    pub(crate) fn unwatch(&self) {
         self.set_purpose(Purpose::Requests);
         self.push(None, &Bytes::from_static(UNWATCH), 1);
     }
 
     /// Whether the script was sent over this upstream.
-    pub fn has_script(&self, key: &ScriptKey) -> bool {
+    pub(crate) fn has_script(&self, key: &ScriptKey) -> bool {
         self.state.borrow().synced_scripts.contains(key)
     }
 
     /// Sends a script. Its reply is ignored: requests that need it report a failure.
-    pub fn send_script(&self, notifier: &Rc<ReplyNotifier>, key: ScriptKey, body: &[u8]) {
+    pub(crate) fn send_script(&self, notifier: &Rc<ReplyNotifier>, key: ScriptKey, body: &[u8]) {
         let mut request = Vec::new();
         OwnedArgs::from_slices(&[&b"SCRIPT"[..], b"LOAD", body]).as_args().encode_into(&mut request);
         drop(self.send(notifier, &request.into(), 1));
@@ -363,7 +363,7 @@ impl Upstream {
     }
 
     /// Closes the connection. Pending requests fail at once, before any is sent over another upstream.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.fail_pending();
         let waker = self.state.borrow_mut().waker.take();
         if let Some(waker) = waker {
@@ -372,25 +372,25 @@ impl Upstream {
     }
 
     /// Records a blocking command on this slot with its remaining timeout. Call it before the command is sent.
-    pub fn begin_wait(&self, slot: Slot, left_ms: Option<u64>) {
+    pub(crate) fn begin_wait(&self, slot: Slot, left_ms: Option<u64>) {
         let now_ns = self.hub.clock.mono_ns();
         let deadline_ns = left_ms.map(|left_ms| now_ns.saturating_add(left_ms.saturating_mul(1_000_000)));
         self.state.borrow_mut().wait = Some(UpstreamWait { slot, deadline_ns, not_owner_since_ns: 0 });
     }
 
     /// Ends the wait of [`Self::begin_wait`].
-    pub fn end_wait(&self) {
+    pub(crate) fn end_wait(&self) {
         self.state.borrow_mut().wait = None;
     }
 
     /// Slot of the waiting blocking command.
-    pub fn awaited_slot(&self) -> Option<Slot> {
+    pub(crate) fn awaited_slot(&self) -> Option<Slot> {
         self.state.borrow().wait.map(|wait| wait.slot)
     }
 
     /// Whether a blocking command has waited too long. `owned` says whether the other node owns the slot, and
     /// `member` is as for [`Self::is_stale`].
-    pub fn is_wait_overdue(&self, now_ns: u64, owned: bool, member: bool) -> bool {
+    pub(crate) fn is_wait_overdue(&self, now_ns: u64, owned: bool, member: bool) -> bool {
         let mut state = self.state.borrow_mut();
         let Some(wait) = &mut state.wait else { return false };
         let is_past = |since_ns: u64, for_ms: u64| now_ns.saturating_sub(since_ns) / 1_000_000 > for_ms;
@@ -406,7 +406,7 @@ impl Upstream {
 
     /// Whether the upstream should be closed, because it is idle or its node is silent for too long. A node
     /// that is no longer a `member` gets less time, but enough to redirect its slots.
-    pub fn is_stale(&self, now_ns: u64, member: bool) -> bool {
+    pub(crate) fn is_stale(&self, now_ns: u64, member: bool) -> bool {
         self.state.borrow().is_stale(now_ns, member)
     }
 

@@ -16,7 +16,7 @@ use larder_hub::Hub;
 
 /// Ensures descriptors for `maxclients` clients, now and at each CONFIG SET. Fails with a single line if none
 /// are left for clients.
-pub fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
+pub(crate) fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
     let workers = hub.stats.workers.len() as u64;
     // A cluster node has a replication thread for every two workers.
     let runtimes = workers + if hub.cluster.is_enabled() { workers.div_ceil(2) } else { 0 };

@@ -46,7 +46,7 @@ impl LinkSocket {
     }
 
     /// Registers the socket with the reactor of this thread, or removes it from there.
-    pub fn set_registered(mut self: Box<Self>, is_registered: bool) -> io::Result<Box<Self>> {
+    pub(crate) fn set_registered(mut self: Box<Self>, is_registered: bool) -> io::Result<Box<Self>> {
         self.transport.set_registered(is_registered)?;
         Ok(self)
     }

@@ -66,12 +66,12 @@ impl BoundListener {
     }
 
     /// Address of the client port with TLS.
-    pub fn tls_address(&self) -> Option<SocketAddr> {
+    pub(crate) fn tls_address(&self) -> Option<SocketAddr> {
         if let Self::Tls(_, local) = self { Some(*local) } else { None }
     }
 
     /// A second descriptor of a TCP listener.
-    pub fn duplicate(&self) -> Option<std::net::TcpListener> {
+    pub(crate) fn duplicate(&self) -> Option<std::net::TcpListener> {
         match self {
             Self::Tcp(listener, _)
             | Self::Tls(listener, _)
@@ -308,7 +308,7 @@ pub enum ListenerKind {
 }
 
 /// Accepts connections on one listener and distributes them to the workers.
-pub struct Acceptor {
+pub(crate) struct Acceptor {
     hub: Arc<Hub>,
     workers: Arc<[WorkerHandle]>,
     next_worker: usize,
@@ -321,7 +321,7 @@ pub struct Acceptor {
 
 impl Acceptor {
     /// Creates an acceptor for at least one worker.
-    pub fn new(hub: Arc<Hub>, workers: Arc<[WorkerHandle]>) -> Self {
+    pub(crate) fn new(hub: Arc<Hub>, workers: Arc<[WorkerHandle]>) -> Self {
         assert!(!workers.is_empty());
         Self {
             hub,
@@ -336,7 +336,7 @@ impl Acceptor {
 
     /// Accepts until the future is dropped, which closes the listener. Fails only if the listener cannot be
     /// used.
-    pub async fn run(mut self, bound: BoundListener) -> io::Result<()> {
+    pub(crate) async fn run(mut self, bound: BoundListener) -> io::Result<()> {
         self.listener_kind = match bound {
             BoundListener::Tcp(..) | BoundListener::Tls(..) | BoundListener::Unix(..) => ListenerKind::Main,
             BoundListener::Gateway(..) => ListenerKind::Gateway,
@@ -443,7 +443,7 @@ impl Acceptor {
 
     /// Passes the links of gateways to the workers, until the future is dropped. They have proved the cluster's secret,
     /// so the checks for clients do not apply.
-    pub async fn run_links(mut self, mut links: mpsc::Receiver<Link>) -> io::Result<()> {
+    pub(crate) async fn run_links(mut self, mut links: mpsc::Receiver<Link>) -> io::Result<()> {
         while let Some(link) = links.recv().await {
             // A link without addresses has ended already.
             let (Ok(peer), Ok(local)) = (link.socket.peer_addr(), link.socket.local_addr()) else { continue };

@@ -7,9 +7,9 @@
 //! - [`link`]: the encrypted socket of a gateway's link.
 //! - [`transport`]: the TCP socket below both.
 
-pub mod fd_limit;
-pub mod link;
+pub(crate) mod fd_limit;
+pub(crate) mod link;
 pub mod listener;
-pub mod stream;
-pub mod tls;
-pub mod transport;
+pub(crate) mod stream;
+pub(crate) mod tls;
+pub(crate) mod transport;

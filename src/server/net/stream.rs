@@ -26,7 +26,7 @@ pub enum AcceptedSocket {
 
 /// Socket registered with a worker's reactor.
 #[derive(Debug)]
-pub enum ClientStream {
+pub(crate) enum ClientStream {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(TlsSocket),
@@ -35,7 +35,7 @@ pub enum ClientStream {
 
 impl ClientStream {
     /// Registers a socket with the reactor of this thread's runtime.
-    pub fn register(accepted: AcceptedSocket) -> io::Result<Self> {
+    pub(crate) fn register(accepted: AcceptedSocket) -> io::Result<Self> {
         Ok(match accepted {
             AcceptedSocket::Tcp(socket) => Self::Tcp(TcpStream::from_std(socket)?),
             AcceptedSocket::Unix(socket) => Self::Unix(UnixStream::from_std(socket)?),
@@ -45,18 +45,18 @@ impl ClientStream {
     }
 
     /// Whether a TLS handshake has yet to end.
-    pub fn is_in_handshake(&self) -> bool {
+    pub(crate) fn is_in_handshake(&self) -> bool {
         matches!(self, Self::Tls(socket) if socket.is_in_handshake())
     }
 
     /// The verified certificate of a TLS client.
-    pub fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
+    pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         let Self::Tls(socket) = self else { return None };
         socket.peer_certificate()
     }
 
     /// Removes the socket from the reactor.
-    pub fn into_accepted(self) -> io::Result<AcceptedSocket> {
+    pub(crate) fn into_accepted(self) -> io::Result<AcceptedSocket> {
         Ok(match self {
             Self::Tcp(socket) => AcceptedSocket::Tcp(socket.into_std()?),
             Self::Unix(socket) => AcceptedSocket::Unix(socket.into_std()?),
@@ -67,7 +67,7 @@ impl ClientStream {
 
     /// Reads to the start of `buffer`. A result of 0 bytes means that the client has closed its sending side.
     #[inline(always)]
-    pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         use tokio::io::AsyncRead;
         let mut buffer = ReadBuf::new(buffer);
         ready!(match self {
@@ -81,7 +81,7 @@ impl ClientStream {
 
     /// Appends to `buffer` within its spare capacity, which must not be empty. A result of 0 bytes means that
     /// the client has closed its sending side.
-    pub fn poll_read_append(
+    pub(crate) fn poll_read_append(
         &mut self,
         cx: &mut Context<'_>,
         buffer: &mut Vec<u8>,
@@ -99,7 +99,11 @@ impl ClientStream {
     }
 
     /// Writes as many of the bytes as the socket accepts, and returns their number.
-    pub fn poll_write(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         match (self, slices) {
             // write(2) is faster than writev(2) with a single slice.
             (Self::Tcp(socket), [slice]) => Pin::new(socket).poll_write(cx, slice),
@@ -113,7 +117,7 @@ impl ClientStream {
 
     /// Writes the bytes that are encrypted but that the socket has not accepted yet.
     #[inline]
-    pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
             Self::Tls(socket) => ready!(socket.poll_session(cx))?.poll_flush(cx),
@@ -123,7 +127,7 @@ impl ClientStream {
 
     /// Closes the sending side and discards received input. If a socket is closed with unread input, the kernel
     /// sends a reset, which can destroy replies on their way to the client.
-    pub fn close_gracefully(&mut self) {
+    pub(crate) fn close_gracefully(&mut self) {
         let socket = match self {
             Self::Tcp(socket) => SockRef::from(&*socket),
             Self::Unix(socket) => SockRef::from(&*socket),

@@ -81,12 +81,12 @@ impl TlsSocket {
     }
 
     /// The verified certificate of the client, after the handshake.
-    pub fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
+    pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         let Phase::Established(stream) = &self.0 else { return None };
         stream.get_ref().1.peer_certificates()?.first()
     }
 
-    pub fn is_in_handshake(&self) -> bool {
+    pub(crate) fn is_in_handshake(&self) -> bool {
         matches!(self.0, Phase::Handshake(_))
     }
 
@@ -99,7 +99,7 @@ impl TlsSocket {
     }
 
     /// Registers the socket with the reactor of this thread, or removes it from there.
-    pub fn set_registered(mut self, is_registered: bool) -> io::Result<Self> {
+    pub(crate) fn set_registered(mut self, is_registered: bool) -> io::Result<Self> {
         if let Phase::Handshake(handshake) = &mut self.0 {
             handshake.turn = None;
         }
@@ -108,7 +108,7 @@ impl TlsSocket {
     }
 
     /// The session, once the handshake has ended.
-    pub fn poll_session(
+    pub(crate) fn poll_session(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Pin<&mut (impl AsyncRead + AsyncWrite + Unpin + use<>)>>> {
@@ -135,7 +135,7 @@ impl TlsSocket {
 
 /// Treats a connection that ends without TLS's own announcement like any other end. Requests have their own framing, so
 /// none can be truncated unnoticed.
-pub fn plain_end<T: Default>(result: io::Result<T>) -> io::Result<T> {
+pub(crate) fn plain_end<T: Default>(result: io::Result<T>) -> io::Result<T> {
     result.or_else(
         |error| if error.kind() == io::ErrorKind::UnexpectedEof { Ok(T::default()) } else { Err(error) },
     )

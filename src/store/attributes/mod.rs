@@ -25,7 +25,7 @@ pub const TAGS_MAX: usize = 16;
 /// Longest name of a tag.
 pub const TAG_BYTES_MAX: usize = 128;
 /// Longest encoding of attributes.
-pub const ATTRIBUTES_BYTES_MAX: usize = 1 + COST_BYTES + WINDOW_BYTES + TAGS_MAX * (1 + TAG_BYTES_MAX);
+pub(crate) const ATTRIBUTES_BYTES_MAX: usize = 1 + COST_BYTES + WINDOW_BYTES + TAGS_MAX * (1 + TAG_BYTES_MAX);
 
 /// Memory of a link in the tag index, including its share of the B-tree's free space and inner nodes. Measurements gave 23 to 29
 /// bytes, depending on the order of the writes.
@@ -200,7 +200,7 @@ impl From<Attributes<'_>> for AttributesBuf {
 
 /// The state of an entry at some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
+pub(crate) enum Freshness {
     /// The key exists.
     Fresh,
     /// The TTL has ended, but the stale window has not.
@@ -212,7 +212,7 @@ pub enum Freshness {
 impl Freshness {
     /// The state of an entry with this expiration. `stale_seconds` is called only if the TTL has ended.
     #[inline]
-    pub fn of(expires_at_ms: Option<u64>, stale_seconds: impl FnOnce() -> u32, now_ms: u64) -> Self {
+    pub(crate) fn of(expires_at_ms: Option<u64>, stale_seconds: impl FnOnce() -> u32, now_ms: u64) -> Self {
         match expires_at_ms {
             Some(expires_at_ms) if expires_at_ms <= now_ms => {
                 if window_end_ms(expires_at_ms, stale_seconds()) > now_ms {

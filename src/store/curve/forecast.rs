@@ -72,7 +72,7 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    pub fn obstacle(self) -> Option<Obstacle> {
+    fn obstacle(self) -> Option<Obstacle> {
         if self.limit_bytes == 0 {
             Some(Obstacle::NoLimit)
         } else if self.policy == Policy::NoEviction || !self.policy.uses_queues() {
@@ -118,7 +118,7 @@ const _: () = assert!(size_of::<Forecast>() <= FIXED_BYTES * 3 / 4);
 
 impl Forecast {
     /// Starts with empty caches. [`Self::tick`] gives them their memory.
-    pub fn new(setup: Setup, totals: ReadTotals, now_ms: u64) -> Self {
+    pub(crate) fn new(setup: Setup, totals: ReadTotals, now_ms: u64) -> Self {
         Self {
             setup,
             simulations: setup.simulations(),
@@ -133,19 +133,19 @@ impl Forecast {
     }
 
     /// The keys with a lower hash are in the sample of some simulation.
-    pub fn hash_bound(&self) -> u64 {
+    pub(crate) fn hash_bound(&self) -> u64 {
         if self.setup.obstacle().is_some() {
             return 0;
         }
         self.simulations.iter().map(Simulation::hash_bound).max().unwrap_or(0)
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.simulations.iter().map(Simulation::heap_bytes).sum::<usize>()
     }
 
     /// Simulates a read. `real` describes the real entry; it is only called after a real hit.
-    pub fn read(&mut self, id: KeyId, read: Read, real: impl FnOnce() -> Option<Stored>) {
+    pub(crate) fn read(&mut self, id: KeyId, read: Read, real: impl FnOnce() -> Option<Stored>) {
         let mut needs_fill = [false; FACTORS.len()];
         for (at, simulation) in self.simulations.iter_mut().enumerate() {
             if id.hash >= simulation.hash_bound() {
@@ -181,18 +181,18 @@ impl Forecast {
     }
 
     /// The simulations that have a key in their sample.
-    pub fn sampling(&mut self, id: KeyId) -> impl Iterator<Item = &mut Simulation> {
+    pub(crate) fn sampling(&mut self, id: KeyId) -> impl Iterator<Item = &mut Simulation> {
         self.simulations.iter_mut().filter(move |simulation| id.hash < simulation.hash_bound())
     }
 
-    pub fn remove_database(&mut self, db: u8) {
+    pub(crate) fn remove_database(&mut self, db: u8) {
         for simulation in &mut self.simulations {
             simulation.remove_database(db);
         }
     }
 
     /// Counts the real reads, and lets keys expire and counts decay. `room_bytes` is the present memory for entries.
-    pub fn tick(&mut self, room_bytes: f64, totals: ReadTotals, now_ms: u64) {
+    pub(crate) fn tick(&mut self, room_bytes: f64, totals: ReadTotals, now_ms: u64) {
         // A sample cannot grow, because the past of the added keys is unknown. So all begin again.
         if self.simulations.iter().any(Simulation::is_sparse) {
             self.simulations = self.setup.simulations();
@@ -228,7 +228,7 @@ impl Forecast {
     }
 
     /// The hit ratios as of the last tick.
-    pub fn predict(&self) -> Result<Prediction, Obstacle> {
+    pub(crate) fn predict(&self) -> Result<Prediction, Obstacle> {
         if let Some(obstacle) = self.setup.obstacle() {
             return Err(obstacle);
         }

@@ -56,7 +56,7 @@ pub(super) struct Simulation {
 
 impl Simulation {
     /// Creates an empty cache that samples up to `keys` keys.
-    pub fn new(keys: usize, policy: Policy) -> Self {
+    pub(crate) fn new(keys: usize, policy: Policy) -> Self {
         Self {
             table: Table::new(keys),
             decisions: Decisions::new(policy.is_lfu()),
@@ -69,12 +69,12 @@ impl Simulation {
 
     /// The keys with a lower hash are sampled.
     #[inline]
-    pub fn hash_bound(&self) -> u64 {
+    pub(crate) fn hash_bound(&self) -> u64 {
         self.hash_bound
     }
 
     /// Sets the memory for the entries of all keys, sampled or not.
-    pub fn set_room(&mut self, bytes: f64) {
+    pub(crate) fn set_room(&mut self, bytes: f64) {
         self.room_bytes = bytes;
         // A node that has only copies, as one that joins, has no room. Its evictions say nothing about the size of keys.
         if self.when_full.is_some_and(|(_, room_bytes)| bytes > 2.0 * room_bytes) {
@@ -83,12 +83,12 @@ impl Simulation {
     }
 
     /// The number of keys that fit into about the present room; `None` if it has not been full.
-    pub fn keys_when_full(&self) -> Option<usize> {
+    pub(crate) fn keys_when_full(&self) -> Option<usize> {
         self.when_full.map(|(keys, _)| keys)
     }
 
     /// The number of real keys that each sampled key represents.
-    pub fn weight(&self) -> f64 {
+    pub(crate) fn weight(&self) -> f64 {
         u64::MAX as f64 / self.hash_bound.max(1) as f64
     }
 
@@ -97,22 +97,22 @@ impl Simulation {
     }
 
     /// Whether the table could hold a far larger sample, because keys have become fewer since it was full.
-    pub fn is_sparse(&self) -> bool {
+    pub(crate) fn is_sparse(&self) -> bool {
         self.hash_bound < HASH_BOUND_MAX && self.keys() < self.table.capacity() / SPARSE_DIVISOR
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.table.heap_bytes() + self.decisions.bytes()
     }
 
     /// The TTL of a key's last write; `None` if the key is unknown.
-    pub fn ttl_seconds(&mut self, id: KeyId) -> Option<u16> {
+    pub(crate) fn ttl_seconds(&mut self, id: KeyId) -> Option<u16> {
         self.table.find(id).map(|place| self.table.entry(place).ttl_seconds)
     }
 
     /// Reads a key, and returns whether it was found.
     #[inline]
-    pub fn read(&mut self, id: KeyId, read: Read) -> bool {
+    pub(crate) fn read(&mut self, id: KeyId, read: Read) -> bool {
         let Some(place) = self.find(id, read.now_ms) else { return false };
         let entry = self.table.entry(place);
         entry.frequency = (entry.frequency + u8::from(read.counts_access)).min(FREQUENCY_MAX);
@@ -123,7 +123,7 @@ impl Simulation {
     }
 
     /// Writes a key as the real cache has it now.
-    pub fn write(&mut self, id: KeyId, stored: Stored, now_ms: u64) {
+    pub(crate) fn write(&mut self, id: KeyId, stored: Stored, now_ms: u64) {
         let Some(place) = self.find(id, now_ms) else { return self.insert(id, stored) };
         let entry = self.table.entry(place);
         if std::mem::take(&mut entry.awaits_fill) {
@@ -137,7 +137,7 @@ impl Simulation {
     }
 
     /// Adds a key that this cache does not have.
-    pub fn insert(&mut self, id: KeyId, stored: Stored) {
+    pub(crate) fn insert(&mut self, id: KeyId, stored: Stored) {
         while id.hash < self.hash_bound && self.keys() == self.table.capacity() {
             self.hash_bound = self.hash_bound / SHRINK_DIVISOR * (SHRINK_DIVISOR - 1);
             let bound = self.hash_bound;
@@ -155,18 +155,18 @@ impl Simulation {
         self.update(place, stored);
     }
 
-    pub fn remove(&mut self, id: KeyId) {
+    pub(crate) fn remove(&mut self, id: KeyId) {
         if let Some(place) = self.table.find(id) {
             self.table.remove(place);
         }
     }
 
-    pub fn remove_database(&mut self, db: u8) {
+    pub(crate) fn remove_database(&mut self, db: u8) {
         self.table.remove_matching(0..usize::MAX, |entry| entry.id().db == db);
     }
 
     /// Removes some of the expired keys, as active expiry does.
-    pub fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         let end = self.next_expired + EXPIRED_PER_TICK;
         self.table.remove_matching(self.next_expired..end, |entry| entry.expires_at_ms <= now_ms);
         self.next_expired = if end < self.table.capacity() { end } else { 0 };

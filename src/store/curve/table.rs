@@ -41,15 +41,15 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub fn id(&self) -> KeyId {
+    pub(crate) fn id(&self) -> KeyId {
         KeyId { hash: self.hash, db: self.db }
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes as usize
     }
 
-    pub fn queue(&self) -> Queue {
+    pub(crate) fn queue(&self) -> Queue {
         self.queue
     }
 }
@@ -77,32 +77,32 @@ pub(super) struct Table {
 
 impl Table {
     /// Creates a table for up to `capacity` entries, which must be fewer than 65,535.
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         let empty = Ends { oldest: NOWHERE, youngest: NOWHERE, entries: 0, bytes: 0 };
         Self { capacity, entries: Vec::new(), buckets: Vec::new(), free: NOWHERE, queues: [empty; 4] }
     }
 
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.capacity
     }
 
     /// Number of all entries.
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.queues.iter().map(|ends| ends.entries).sum()
     }
 
     /// The simulated memory of all entries.
-    pub fn entry_bytes(&self) -> usize {
+    pub(crate) fn entry_bytes(&self) -> usize {
         self.queues.iter().map(|ends| ends.bytes).sum()
     }
 
     /// Number of the entries that may be evicted.
-    pub fn queued_keys(&self) -> usize {
+    pub(crate) fn queued_keys(&self) -> usize {
         self.queues[Queue::Small as usize].entries + self.queues[Queue::Main as usize].entries
     }
 
     /// The simulated memory of the small and of the main queue.
-    pub fn queued_bytes(&self) -> [usize; 2] {
+    pub(crate) fn queued_bytes(&self) -> [usize; 2] {
         let mut bytes = [0; 2];
         bytes[SMALL] = self.queues[Queue::Small as usize].bytes;
         bytes[MAIN] = self.queues[Queue::Main as usize].bytes;
@@ -110,12 +110,12 @@ impl Table {
     }
 
     /// The real memory of this table.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<Entry>() + self.buckets.capacity() * size_of::<Place>()
     }
 
     #[inline]
-    pub fn find(&self, id: KeyId) -> Option<Place> {
+    pub(crate) fn find(&self, id: KeyId) -> Option<Place> {
         let mut place = *self.buckets.get(self.bucket_of(id.hash))?;
         loop {
             let entry = self.entries.get(usize::from(place))?;
@@ -127,16 +127,16 @@ impl Table {
     }
 
     #[inline]
-    pub fn entry(&mut self, place: Place) -> &mut Entry {
+    pub(crate) fn entry(&mut self, place: Place) -> &mut Entry {
         &mut self.entries[usize::from(place)]
     }
 
-    pub fn oldest(&self, queue: Queue) -> Option<Place> {
+    pub(crate) fn oldest(&self, queue: Queue) -> Option<Place> {
         Some(self.queues[queue as usize].oldest).filter(|&place| place != NOWHERE)
     }
 
     /// Appends a key without size and TTL to a queue. The key must be new, and the table not full.
-    pub fn insert(&mut self, id: KeyId, queue: Queue) -> Place {
+    pub(crate) fn insert(&mut self, id: KeyId, queue: Queue) -> Place {
         if self.buckets.is_empty() {
             self.buckets = vec![NOWHERE; self.capacity];
         }
@@ -160,7 +160,7 @@ impl Table {
         place
     }
 
-    pub fn resize(&mut self, place: Place, bytes: usize) {
+    pub(crate) fn resize(&mut self, place: Place, bytes: usize) {
         let entry = &mut self.entries[usize::from(place)];
         let ends = &mut self.queues[entry.queue as usize];
         ends.bytes -= entry.bytes();
@@ -169,12 +169,12 @@ impl Table {
     }
 
     /// Moves an entry to the end of a queue.
-    pub fn requeue(&mut self, place: Place, queue: Queue) {
+    pub(crate) fn requeue(&mut self, place: Place, queue: Queue) {
         self.unlink(place);
         self.link(place, queue);
     }
 
-    pub fn remove(&mut self, place: Place) {
+    pub(crate) fn remove(&mut self, place: Place) {
         self.unlink(place);
         let Entry { hash, next, .. } = *self.entry(place);
         let bucket = self.bucket_of(hash);
@@ -192,7 +192,11 @@ impl Table {
     }
 
     /// Removes the matching entries at some places. The range may exceed the table.
-    pub fn remove_matching(&mut self, places: std::ops::Range<usize>, matches: impl Fn(&Entry) -> bool) {
+    pub(crate) fn remove_matching(
+        &mut self,
+        places: std::ops::Range<usize>,
+        matches: impl Fn(&Entry) -> bool,
+    ) {
         for at in places.start..places.end.min(self.entries.len()) {
             if self.entries[at].queue != Queue::None && matches(&self.entries[at]) {
                 self.remove(at as Place);

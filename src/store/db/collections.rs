@@ -17,7 +17,7 @@ use crate::observe::change::Edit;
 use crate::value::{Typed, Value, ValueType};
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than copying.
-pub const PACKED_INLINE_MAX: usize = 1024;
+pub(crate) const PACKED_INLINE_MAX: usize = 1024;
 /// Largest edit buffer that is kept for reuse.
 pub(super) const SCRATCH_MAX_BYTES: usize = 64 * 1024;
 

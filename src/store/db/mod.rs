@@ -34,7 +34,7 @@ mod notify;
 pub mod put;
 mod read;
 mod remove;
-pub mod rename;
+pub(crate) mod rename;
 pub mod string_edit;
 
 pub use self::read::{ReadEntry, StringValue};

@@ -93,14 +93,13 @@ impl Db {
         with: impl FnOnce(ReadEntry<'_>) -> R,
     ) -> Option<R> {
         let mut found = self.found(key.probable_entry);
-        let cell =
-            match self.table.arena.peek_mut(found.handle).filter(|cell| entry::holds_key(cell, key.bytes)) {
-                Some(cell) => cell,
-                None => {
-                    found.handle = self.table.search(key)?;
-                    self.table.arena.cell_mut(found.handle)
-                }
-            };
+        let cell = match self.table.arena.peek_mut(found.handle) {
+            Some(cell) if entry::holds_key(cell, key.bytes) => cell,
+            _ => {
+                found.handle = self.table.search(key)?;
+                self.table.arena.cell_mut(found.handle)
+            }
+        };
         if entry::expires_at_ms(cell, self.table.expiry_origin_ms)
             .is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
         {

@@ -34,7 +34,7 @@ pub(crate) struct Decisions {
 
 impl Decisions {
     /// Starts without ghosts, for plain S3-FIFO if `is_share_fixed`.
-    pub fn new(is_share_fixed: bool) -> Self {
+    pub(crate) fn new(is_share_fixed: bool) -> Self {
         Self {
             small_ghost: GhostQueue::default(),
             main_ghost: GhostQueue::default(),
@@ -44,7 +44,7 @@ impl Decisions {
     }
 
     /// Switches between the adaptive and the fixed share.
-    pub fn set_share_fixed(&mut self, fixed: bool) {
+    pub(crate) fn set_share_fixed(&mut self, fixed: bool) {
         self.is_share_fixed = fixed;
         if fixed {
             self.small_share = SHARE_START;
@@ -52,14 +52,14 @@ impl Decisions {
     }
 
     /// Heap memory of the ghosts in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.small_ghost.bytes() + self.main_ghost.bytes()
     }
 
     /// The queue of a new entry: the main queue if a ghost remembers its key, else the small one. `entries` is the
     /// number in both queues.
     #[inline]
-    pub fn admit(&mut self, hash: u64, entries: usize) -> Queue {
+    pub(crate) fn admit(&mut self, hash: u64, entries: usize) -> Queue {
         if self.small_ghost.take(hash) {
             self.adapt_small_share(self.main_ghost.entries(), self.small_ghost.entries(), 1.0, entries);
             Queue::Main
@@ -73,20 +73,20 @@ impl Decisions {
 
     /// Bytes by which the small queue exceeds its target share; negative if it is below.
     #[inline]
-    pub fn small_surplus_bytes(&self, queued_bytes: [usize; 2]) -> f64 {
+    pub(crate) fn small_surplus_bytes(&self, queued_bytes: [usize; 2]) -> f64 {
         queued_bytes[SMALL] as f64 - self.small_share * (queued_bytes[SMALL] + queued_bytes[MAIN]) as f64
     }
 
     /// Whether the next candidate comes from the small queue.
     #[inline]
-    pub fn examines_small(&self, queued_bytes: [usize; 2]) -> bool {
+    pub(crate) fn examines_small(&self, queued_bytes: [usize; 2]) -> bool {
         queued_bytes[SMALL] > 0 && self.small_surplus_bytes(queued_bytes) >= 0.0
     }
 
     /// The frequency with which a candidate moves to the end of the main queue; `None` if it is evicted. Entries
     /// above the mean size need more accesses to stay, and so do new entries in plain S3-FIFO.
     #[inline]
-    pub fn kept_frequency(&self, candidate: Candidate, mean_bytes: usize) -> Option<u8> {
+    pub(crate) fn kept_frequency(&self, candidate: Candidate, mean_bytes: usize) -> Option<u8> {
         let Candidate { is_in_small, frequency, bytes } = candidate;
         let by_size = if bytes <= 2 * mean_bytes {
             1
@@ -102,7 +102,7 @@ impl Decisions {
 
     /// Adds an evicted key to the ghosts of its former queue. `entries` is the number left in both queues.
     #[inline]
-    pub fn remember_evicted(&mut self, queue: Queue, hash: u64, entries: usize) {
+    pub(crate) fn remember_evicted(&mut self, queue: Queue, hash: u64, entries: usize) {
         let (ghost, remembered) = match queue {
             Queue::Small => (&mut self.small_ghost, entries * 3 / 4),
             Queue::Main => (&mut self.main_ghost, entries / 4),

@@ -11,7 +11,7 @@ const WAYS: usize = 8;
 
 /// A bounded set of evicted keys.
 #[derive(Debug, Default)]
-pub struct GhostQueue {
+pub(crate) struct GhostQueue {
     /// Fingerprints, newest first within a bucket; 0 is empty.
     buckets: Buckets,
     /// Read-only buckets of the former size, and the insertions after which they are dropped.
@@ -25,17 +25,17 @@ type Buckets = Box<[[u16; WAYS]]>;
 
 impl GhostQueue {
     /// Number of remembered keys.
-    pub fn entries(&self) -> usize {
+    pub(crate) fn entries(&self) -> usize {
         self.len + self.previous_len
     }
 
     /// Heap memory in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         (self.buckets.len() + self.previous.len()) * size_of::<[u16; WAYS]>()
     }
 
     /// Resizes for about `entries` fingerprints if the present size is more than a quarter off.
-    pub fn resize(&mut self, entries: usize) {
+    pub(crate) fn resize(&mut self, entries: usize) {
         let wanted = entries.div_ceil(WAYS).max(1);
         let present = self.buckets.len();
         if wanted > present + present / 4 || wanted + wanted / 2 < present {
@@ -47,7 +47,7 @@ impl GhostQueue {
     }
 
     /// Remembers an evicted key by its hash.
-    pub fn insert(&mut self, hash: u64) {
+    pub(crate) fn insert(&mut self, hash: u64) {
         let Some(bucket) = bucket(&mut self.buckets, hash) else { return };
         let dropped = bucket[WAYS - 1];
         bucket.copy_within(0..WAYS - 1, 1);
@@ -63,7 +63,7 @@ impl GhostQueue {
     }
 
     /// Removes a key; true if it was remembered.
-    pub fn take(&mut self, hash: u64) -> bool {
+    pub(crate) fn take(&mut self, hash: u64) -> bool {
         if take_from(&mut self.buckets, hash) {
             self.len -= 1;
             return true;

@@ -14,7 +14,7 @@
 
 pub(super) mod decisions;
 pub(super) mod fifo;
-pub mod ghost;
+pub(crate) mod ghost;
 pub mod pinned;
 pub mod policy;
 pub mod s3fifo;

@@ -28,12 +28,12 @@ impl Policy {
     }
 
     /// Whether every entry may be evicted.
-    pub fn is_allkeys(self) -> bool {
+    pub(crate) fn is_allkeys(self) -> bool {
         matches!(self, Self::AllkeysLru | Self::AllkeysLfu | Self::AllkeysRandom)
     }
 
     /// Whether the S3-FIFO queues choose the victims.
-    pub fn uses_queues(self) -> bool {
+    pub(crate) fn uses_queues(self) -> bool {
         !matches!(self, Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl)
     }
 

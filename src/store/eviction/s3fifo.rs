@@ -69,7 +69,7 @@ impl Default for EvictionSlice {
 
 impl EvictionSlice {
     /// Whether the slice has examined as many entries as it may.
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.examined >= CANDIDATES_MAX
     }
 
@@ -103,7 +103,7 @@ impl SizedFifo {
 
 /// The eviction state of one database in one shard: queues, ghosts and adaptive share.
 #[derive(Debug)]
-pub struct S3Fifo {
+pub(crate) struct S3Fifo {
     small: SizedFifo,
     main: SizedFifo,
     decisions: Decisions,
@@ -113,7 +113,7 @@ pub struct S3Fifo {
 
 impl S3Fifo {
     /// Creates empty queues, for plain S3-FIFO if `is_share_fixed`.
-    pub fn new(is_share_fixed: bool) -> Self {
+    pub(crate) fn new(is_share_fixed: bool) -> Self {
         Self {
             small: SizedFifo::new(Queue::Small),
             main: SizedFifo::new(Queue::Main),
@@ -123,17 +123,17 @@ impl S3Fifo {
     }
 
     /// Switches between the adaptive and the fixed share.
-    pub fn set_share_fixed(&mut self, fixed: bool) {
+    pub(crate) fn set_share_fixed(&mut self, fixed: bool) {
         self.decisions.set_share_fixed(fixed);
     }
 
     /// Number of entries in both queues.
-    pub fn entries(&self) -> usize {
+    pub(crate) fn entries(&self) -> usize {
         self.small.fifo.entries() + self.main.fifo.entries()
     }
 
     /// Memory of the pinned entries in bytes.
-    pub fn pinned_bytes(&self) -> usize {
+    pub(crate) fn pinned_bytes(&self) -> usize {
         self.pinned_bytes
     }
 
@@ -148,19 +148,19 @@ impl S3Fifo {
     }
 
     /// Heap memory of queues and ghosts in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let queues = self.small.fifo.bytes() + self.main.fifo.bytes();
         queues + self.decisions.bytes()
     }
 
     /// Adds a new entry of `bytes`: to the main queue if a ghost remembers its key, else to the small one.
-    pub fn admit(&mut self, arena: &mut Arena, handle: Handle, hash: u64, bytes: usize) {
+    pub(crate) fn admit(&mut self, arena: &mut Arena, handle: Handle, hash: u64, bytes: usize) {
         let queue = self.decisions.admit(hash, self.entries());
         self.push(arena, queue, handle, bytes);
     }
 
     /// Removes an entry from its queue, if it is in one.
-    pub fn remove(&mut self, arena: &mut Arena, handle: Handle, bytes: usize) {
+    pub(crate) fn remove(&mut self, arena: &mut Arena, handle: Handle, bytes: usize) {
         let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) else {
             if entry::queue(arena.cell(handle)) == Queue::Pinned {
                 self.pinned_bytes -= bytes + PINNED_INDEX_BYTES;
@@ -173,7 +173,7 @@ impl S3Fifo {
     }
 
     /// Follows an entry that moved to another cell with its header, and whose size may have changed.
-    pub fn relocated(&mut self, arena: &Arena, to: Handle, bytes_before: usize, bytes: usize) {
+    pub(crate) fn relocated(&mut self, arena: &Arena, to: Handle, bytes_before: usize, bytes: usize) {
         let Some(queue) = self.queue_mut(entry::queue(arena.cell(to))) else {
             // No queue has a handle of the entry, but it may count as pinned.
             return self.resized(arena, to, bytes_before, bytes);
@@ -183,7 +183,7 @@ impl S3Fifo {
     }
 
     /// Updates the size of an entry that changed in place.
-    pub fn resized(&mut self, arena: &Arena, handle: Handle, bytes_before: usize, bytes: usize) {
+    pub(crate) fn resized(&mut self, arena: &Arena, handle: Handle, bytes_before: usize, bytes: usize) {
         if let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) {
             queue.bytes = queue.bytes + bytes - bytes_before;
         } else if entry::queue(arena.cell(handle)) == Queue::Pinned {
@@ -195,7 +195,7 @@ impl S3Fifo {
     ///
     /// Returns `None` once the slice is exhausted or has spent its quota. An exhausted slice that has evicted nothing
     /// takes the next entry whatever its frequency, unless it spares such entries.
-    pub fn next_victim(
+    pub(crate) fn next_victim(
         &mut self,
         arena: &mut Arena,
         slice: &mut EvictionSlice,
@@ -237,12 +237,12 @@ impl S3Fifo {
     }
 
     /// Adds an evicted key to the ghosts of its former queue.
-    pub fn remember_evicted(&mut self, queue: Queue, hash: u64) {
+    pub(crate) fn remember_evicted(&mut self, queue: Queue, hash: u64) {
         self.decisions.remember_evicted(queue, hash, self.entries());
     }
 
     /// Appends an entry that is in no queue.
-    pub fn push(&mut self, arena: &mut Arena, queue: Queue, handle: Handle, bytes: usize) {
+    pub(crate) fn push(&mut self, arena: &mut Arena, queue: Queue, handle: Handle, bytes: usize) {
         debug_assert_eq!(entry::queue(arena.cell(handle)), Queue::None, "an entry is in one queue at most");
         // Pinned entries are never examined, so they need no order, and only their bytes are counted.
         if queue == Queue::Pinned {
@@ -264,7 +264,7 @@ impl S3Fifo {
 
     /// Recounts both queues and returns the number of entries; for tests.
     #[cfg(test)]
-    pub fn validate(&self, arena: &Arena, footprint: impl Fn(&Arena, Handle) -> usize) -> usize {
+    pub(crate) fn validate(&self, arena: &Arena, footprint: impl Fn(&Arena, Handle) -> usize) -> usize {
         for queue in [&self.small, &self.main] {
             let bytes: usize =
                 queue.fifo.validate(arena).iter().map(|&handle| footprint(arena, handle)).sum();

@@ -24,7 +24,7 @@ type Bound = (u64, Handle);
 
 /// The expiry index of one database in one shard.
 #[derive(Debug)]
-pub struct ExpiryIndex {
+pub(crate) struct ExpiryIndex {
     /// Sets by their lower bound. The set at (0, 0) always exists.
     sets: BTreeMap<Bound, HandleSet>,
     /// Bound of the last set, so that appending needs no search.
@@ -53,7 +53,7 @@ struct Selection {
 }
 
 /// Result of one step of the search for an expired entry.
-pub enum Search {
+pub(crate) enum Search {
     Found(Handle),
     /// The step has found none, but the next one may.
     Continues,
@@ -82,23 +82,23 @@ impl Default for ExpiryIndex {
 
 impl ExpiryIndex {
     /// Number of entries with an expiration.
-    pub fn entries(&self) -> usize {
+    pub(crate) fn entries(&self) -> usize {
         self.len
     }
 
     /// No entry expires before this time.
-    pub fn next_ms(&self) -> u64 {
+    pub(crate) fn next_ms(&self) -> u64 {
         let first = self.sets.iter().find(|(_, set)| !set.is_empty());
         first.map_or(u64::MAX, |(&(bound_ms, _), _)| bound_ms.max(self.earliest_ms))
     }
 
     /// Heap memory in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.set_bytes + (self.sets.len() - 1) * SET_OVERHEAD_BYTES
     }
 
     /// Adds an entry, which must not be in the index.
-    pub fn insert(&mut self, expires_at_ms: u64, handle: Handle, expiry_of: impl Fn(Handle) -> u64) {
+    pub(crate) fn insert(&mut self, expires_at_ms: u64, handle: Handle, expiry_of: impl Fn(Handle) -> u64) {
         self.len += 1;
         self.earliest_ms = self.earliest_ms.min(expires_at_ms);
         let key = (expires_at_ms, handle);
@@ -143,7 +143,7 @@ impl ExpiryIndex {
     }
 
     /// Removes an entry. `expires_at_ms` must be the expiration with which it was inserted.
-    pub fn remove(&mut self, expires_at_ms: u64, handle: Handle) {
+    pub(crate) fn remove(&mut self, expires_at_ms: u64, handle: Handle) {
         let key = (expires_at_ms, handle);
         let found = if key < self.second {
             self.sets.first_entry().map(|first| (&FIRST, first.into_mut()))
@@ -163,7 +163,7 @@ impl ExpiryIndex {
     }
 
     /// Moves entries that expired by `now_ms` into `expired` until it holds `max`, roughly in order of expiration.
-    pub fn take_expired(
+    pub(crate) fn take_expired(
         &mut self,
         now_ms: u64,
         max: usize,
@@ -223,7 +223,7 @@ impl ExpiryIndex {
     /// continues behind the sets without such entries. Returns whether there may be more.
     ///
     /// Entries that are selected later, or that expired before they were inserted, may be missed.
-    pub fn take_selected(
+    pub(crate) fn take_selected(
         &mut self,
         now_ms: u64,
         max: usize,
@@ -259,7 +259,7 @@ impl ExpiryIndex {
 
     /// Looks for an expired entry that `is_selected` accepts, in one set. The next call continues as after
     /// [`Self::take_selected`].
-    pub fn find_selected(&mut self, now_ms: u64, is_selected: impl Fn(Handle) -> bool) -> Search {
+    pub(crate) fn find_selected(&mut self, now_ms: u64, is_selected: impl Fn(Handle) -> bool) -> Search {
         let Selection { bound, next, .. } = self.selection(now_ms);
         if let Some(handle) =
             self.sets.get(&bound).and_then(|set| set.iter().find(|&handle| is_selected(handle)))
@@ -277,24 +277,24 @@ impl ExpiryIndex {
     }
 
     /// An entry that expired by `now_ms`, from the first non-empty set.
-    pub fn first_expired(&self, now_ms: u64, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
+    pub(crate) fn first_expired(&self, now_ms: u64, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
         self.first_set(now_ms)?.find(|&handle| expiry_of(handle) <= now_ms)
     }
 
     /// The entries of the first non-empty set, if any of them may have expired by `now_ms`.
-    pub fn first_set(&self, now_ms: u64) -> Option<impl Iterator<Item = Handle>> {
+    pub(crate) fn first_set(&self, now_ms: u64) -> Option<impl Iterator<Item = Handle>> {
         let (&(first_ms, _), set) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
         (first_ms.max(self.earliest_ms) <= now_ms).then(|| set.iter())
     }
 
     /// The entry that expires first; `None` if the index is empty.
-    pub fn next_to_expire(&self, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
+    pub(crate) fn next_to_expire(&self, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
         let (_, set) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
         set.iter().min_by_key(|&handle| (expiry_of(handle), handle))
     }
 
     /// A random entry, roughly uniform over the range of expirations.
-    pub fn sample(&self, random: u64) -> Option<Handle> {
+    pub(crate) fn sample(&self, random: u64) -> Option<Handle> {
         let (&(first_ms, _), _) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
         let first_ms = first_ms.max(self.earliest_ms);
         let span_ms = self.last.0.saturating_sub(first_ms).max(1);
@@ -361,7 +361,7 @@ impl ExpiryIndex {
 
     /// Checks order and counts; for tests.
     #[cfg(test)]
-    pub fn validate(&self, expiry_of: impl Fn(Handle) -> u64) {
+    pub(crate) fn validate(&self, expiry_of: impl Fn(Handle) -> u64) {
         let bounds: Vec<Bound> = self.sets.keys().copied().collect();
         assert_eq!(bounds.last(), Some(&self.last));
         assert_eq!(bounds.get(1).unwrap_or(&NO_BOUND), &self.second);

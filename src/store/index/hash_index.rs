@@ -272,7 +272,7 @@ impl Index {
 
     /// Allocates the slot tables in advance.
     #[inline]
-    pub fn allocate_tables(&mut self) {
+    pub(crate) fn allocate_tables(&mut self) {
         if self.tables.is_empty() {
             self.tables.resize(self.occupied.len() * 64, SlotEntries::EMPTY);
         }
@@ -300,12 +300,12 @@ impl Index {
     }
 
     /// Number of slots with entries.
-    pub fn occupied_slots(&self) -> usize {
+    pub(crate) fn occupied_slots(&self) -> usize {
         self.occupied.iter().map(|bits| bits.count_ones() as usize).sum()
     }
 
     /// The first slot from `slot` on with entries.
-    pub fn next_occupied(&self, slot: LocalSlot) -> Option<LocalSlot> {
+    pub(crate) fn next_occupied(&self, slot: LocalSlot) -> Option<LocalSlot> {
         let mut word = slot.index() / 64;
         let mut bits = self.occupied.get(word)? & (u64::MAX << (slot.index() % 64));
         while bits == 0 {
@@ -524,7 +524,7 @@ impl Index {
     }
 
     /// All handles of a slot, unordered.
-    pub fn handles(&self, slot: LocalSlot) -> impl Iterator<Item = Handle> + '_ {
+    pub(crate) fn handles(&self, slot: LocalSlot) -> impl Iterator<Item = Handle> + '_ {
         let table = self.table(slot);
         let directory = table.directory().map(|number| &self.directories[number]);
         let one = directory.is_none().then_some(table.bucket);
@@ -558,12 +558,12 @@ impl Index {
 
     /// Whether so much memory is free that buckets should be moved together. Free memory accumulates because hash
     /// slots grow in step and leave one size class after another.
-    pub fn is_sparse(&self) -> bool {
+    pub(crate) fn is_sparse(&self) -> bool {
         self.reusable_bytes() > (self.arena.touched_bytes() / SPARSE_SHARE).max(SPARSE_MIN_BYTES)
     }
 
     /// Moves a bounded number of buckets out of a sparse block. Returns whether there was anything worth moving.
-    pub fn defrag_slice(&mut self) -> bool {
+    pub(crate) fn defrag_slice(&mut self) -> bool {
         let mut moves = std::mem::take(&mut self.moves);
         let worthwhile = self.defrag.next_moves(&mut self.arena, &mut moves);
         let mut moved_all = true;

@@ -15,7 +15,7 @@ pub(super) mod bucket;
 pub(super) mod cache_tags;
 pub mod census;
 pub(super) mod hash_index;
-pub mod position;
+pub(crate) mod position;
 pub mod prefetch;
 pub mod purge;
 pub mod scan;

@@ -86,7 +86,12 @@ impl Index {
 
     /// Appends all entries of the slot's bucket that covers `hash`. Returns the lowest hash behind this bucket, or
     /// `None` at the slot's end. Unlike a [`ScanPosition`], a hash tells for each key whether a walk has passed it.
-    pub fn scan_whole_bucket(&self, slot: LocalSlot, hash: u64, found: &mut Vec<Handle>) -> Option<u64> {
+    pub(crate) fn scan_whole_bucket(
+        &self,
+        slot: LocalSlot,
+        hash: u64,
+        found: &mut Vec<Handle>,
+    ) -> Option<u64> {
         let table = self.table(slot);
         let mut branch = Branch { bucket: table.bucket, depth: 0 };
         if let Some(number) = table.directory() {

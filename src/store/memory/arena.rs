@@ -20,7 +20,7 @@ use crate::cpu;
 use larder_base::rng::Rng;
 
 /// Size of the largest block. Blocks of half this size cost a byte more for each entry of 1 KB, in their unusable ends.
-pub const BLOCK_BYTES: usize = 512 * 1024;
+const BLOCK_BYTES: usize = 512 * 1024;
 /// Size of the smallest block, and the least number of cells in a block.
 const BLOCK_BYTES_MIN: usize = 4096;
 const CELLS_MIN: usize = 4;
@@ -55,7 +55,7 @@ const NOT_PARTIAL: u32 = u32::MAX;
 const _: () = assert!(CELLS_MIN * CELL_BYTES_MAX <= BLOCK_BYTES);
 const _: () = assert!(CLASS_COUNT == class_of(CELL_BYTES_MAX) + 1);
 
-pub const CLASS_COUNT: usize = 1425;
+pub(crate) const CLASS_COUNT: usize = 1425;
 
 /// The address of an arena cell: block number and cell number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,7 +90,7 @@ impl Handle {
 }
 
 /// The size class of an entry of `bytes` (at most [`CELL_BYTES_MAX`]).
-pub const fn class_of(bytes: usize) -> usize {
+const fn class_of(bytes: usize) -> usize {
     if bytes <= CELL_BYTES_MIN {
         0
     } else if bytes <= 512 {
@@ -107,7 +107,7 @@ pub const fn class_of(bytes: usize) -> usize {
 }
 
 /// The cell size of a class in bytes.
-pub const fn class_bytes(class: usize) -> usize {
+pub(crate) const fn class_bytes(class: usize) -> usize {
     if class <= 496 {
         CELL_BYTES_MIN + class
     } else if class <= 1264 {
@@ -123,7 +123,7 @@ pub const fn class_bytes(class: usize) -> usize {
 
 /// Whether an entry of `bytes` may use a cell of `cell_bytes` without too much waste.
 #[inline]
-pub const fn is_good_fit(cell_bytes: usize, bytes: usize) -> bool {
+pub(crate) const fn is_good_fit(cell_bytes: usize, bytes: usize) -> bool {
     bytes <= cell_bytes && (cell_bytes - bytes <= cell_bytes / SLACK_SHARE || cell_bytes == CELL_BYTES_MIN)
 }
 
@@ -243,22 +243,23 @@ pub struct ArenaFull;
 
 impl Arena {
     /// Memory that was ever written to, rounded up to pages: the resident size of the arena.
-    pub fn touched_bytes(&self) -> usize {
+    pub(crate) fn touched_bytes(&self) -> usize {
         self.touched_bytes
     }
 
     /// Total size of the used cells.
-    pub fn live_bytes(&self) -> usize {
+    pub(crate) fn live_bytes(&self) -> usize {
         self.live_bytes
     }
 
     /// Number of used cells.
-    pub fn live_count(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn live_count(&self) -> usize {
         self.live_count
     }
 
     /// Number of blocks that can still be added.
-    pub fn blocks_left(&self) -> usize {
+    pub(crate) fn blocks_left(&self) -> usize {
         BLOCKS_MAX - self.blocks.len() + self.vacant.len()
     }
 
@@ -271,7 +272,7 @@ impl Arena {
 
     /// Allocates a cell for `bytes`, with undefined contents. The caller must set the first byte to a non-zero
     /// value.
-    pub fn allocate(&mut self, bytes: usize) -> Result<Handle, ArenaFull> {
+    pub(crate) fn allocate(&mut self, bytes: usize) -> Result<Handle, ArenaFull> {
         debug_assert!(bytes <= CELL_BYTES_MAX, "a larger value is an object");
         let number = match self.block_for(bytes) {
             Some(number) => number,
@@ -336,7 +337,7 @@ impl Arena {
     }
 
     /// Frees a cell, and the block's memory if this was its last used cell.
-    pub fn free(&mut self, handle: Handle) {
+    pub(crate) fn free(&mut self, handle: Handle) {
         let number = handle.block() as u32;
         let block = &mut self.blocks[handle.block()];
         let cell_bytes = block.cell_bytes as usize;
@@ -386,7 +387,7 @@ impl Arena {
 
     /// As [`Arena::peek`], for writing.
     #[inline(always)]
-    pub fn peek_mut(&mut self, handle: Handle) -> Option<&mut [u8]> {
+    pub(crate) fn peek_mut(&mut self, handle: Handle) -> Option<&mut [u8]> {
         let block = self.blocks.get_mut(handle.block())?;
         let cell_bytes = block.cell_bytes as usize;
         let at = handle.cell() * cell_bytes;
@@ -404,33 +405,32 @@ impl Arena {
 
     /// The bytes of a used cell, for writing.
     #[inline]
-    pub fn cell_mut(&mut self, handle: Handle) -> &mut [u8] {
+    pub(crate) fn cell_mut(&mut self, handle: Handle) -> &mut [u8] {
         let block = &mut self.blocks[handle.block()];
         let cell_bytes = block.cell_bytes as usize;
         let at = handle.cell() * cell_bytes;
         &mut block.data[at..at + cell_bytes]
     }
 
-    /// The size of a cell in bytes.
-    #[inline]
-    pub fn cell_bytes(&self, handle: Handle) -> usize {
-        self.blocks[handle.block()].cell_bytes as usize
-    }
-
     /// Upper bound of the block numbers.
-    pub fn block_count(&self) -> usize {
+    pub(crate) fn block_count(&self) -> usize {
         self.blocks.len()
     }
 
     /// Number of the size classes that ever had a block.
-    pub fn used_classes(&self) -> usize {
+    pub(crate) fn used_classes(&self) -> usize {
         self.classes.used.len()
     }
 
     /// Finds the sparsest of up to `looked_at` blocks of the nth used class, starting at a position given by `turn`. Returns
     /// its number, its used cells and its ever used cells. Considers only blocks whose entries fit into free cells
     /// elsewhere, and blocks so sparse that smaller new ones would save memory.
-    pub fn sparsest(&self, nth: usize, turn: usize, looked_at: usize) -> Option<(usize, usize, usize)> {
+    pub(crate) fn sparsest(
+        &self,
+        nth: usize,
+        turn: usize,
+        looked_at: usize,
+    ) -> Option<(usize, usize, usize)> {
         let class = self.classes.used.get(nth).filter(|class| class.free > 0)?;
         (0..looked_at.min(class.partial.len()))
             .map(|step| class.partial[(turn + step) % class.partial.len()] as usize)
@@ -470,7 +470,7 @@ impl Arena {
     }
 
     /// Returns a retired block to use if it was not emptied.
-    pub fn unretire(&mut self, block: usize) {
+    pub(crate) fn unretire(&mut self, block: usize) {
         let own = &self.blocks[block];
         // The block may have been released, and its number may belong to a new block by now.
         if own.is_allocated() && own.partial_index == NOT_PARTIAL && !own.is_full() {
@@ -497,7 +497,7 @@ impl Arena {
     }
 
     /// The used cells of `block` from cell number `from` on, ascending.
-    pub fn used_cells(&self, block: usize, from: usize) -> impl Iterator<Item = Handle> + '_ {
+    pub(crate) fn used_cells(&self, block: usize, from: usize) -> impl Iterator<Item = Handle> + '_ {
         let own = &self.blocks[block];
         let cell_bytes = own.cell_bytes as usize;
         (from..own.bump as usize)

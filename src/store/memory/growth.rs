@@ -79,6 +79,7 @@ impl Keyspace {
         self.limit_bytes().saturating_add((self.limit_bytes() / CEILING_SHARE).max(CEILING_MIN_BYTES))
     }
 
+    #[inline]
     fn slight_bytes(&self) -> u64 {
         (self.limit_bytes() / SLIGHT_SHARE).max(SLIGHT_MIN_BYTES)
     }

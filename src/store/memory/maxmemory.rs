@@ -13,6 +13,7 @@ use larder_base::slot::Slot;
 
 impl Keyspace {
     /// `maxmemory` in bytes; 0 means no limit.
+    #[inline]
     pub fn limit_bytes(&self) -> u64 {
         self.limit.load(Ordering::Relaxed)
     }

@@ -17,11 +17,11 @@
 pub mod arena;
 mod databases;
 pub(super) mod defrag;
-pub mod growth;
-pub mod maxmemory;
-pub mod object;
+pub(crate) mod growth;
+pub(crate) mod maxmemory;
+pub(crate) mod object;
 pub(super) mod role_state;
-pub mod roles;
+pub(crate) mod roles;
 pub mod size_class;
 pub(super) mod sparse_blocks;
 pub mod stats;

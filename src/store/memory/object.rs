@@ -6,11 +6,11 @@ use crate::memory::size_class::size_class;
 use crate::value::Value;
 
 /// Larger values are dropped on a background thread, not by the command that removes them.
-pub const BACKGROUND_DROP_BYTES: usize = 1024 * 1024;
+pub(crate) const BACKGROUND_DROP_BYTES: usize = 1024 * 1024;
 
 /// A value, together with its key if that is too long for the entry.
 #[derive(Debug)]
-pub struct Object {
+pub(crate) struct Object {
     /// The key, if the entry does not hold it.
     pub key: Option<Box<[u8]>>,
     pub value: Value,
@@ -21,7 +21,7 @@ pub struct Object {
 impl Object {
     /// Heap memory of the object in bytes.
     #[inline]
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         let key = self.key.as_ref().map_or(0, |key| size_class(key.len()));
         key + match &self.value {
             Value::Str(bytes) => size_class(bytes.len() + self.spare_bytes),
@@ -42,7 +42,7 @@ struct Page {
 
 /// Objects by number; numbers are reused. The table grows and shrinks in pages, so growth copies almost nothing.
 #[derive(Debug, Default)]
-pub struct ObjectTable {
+pub(crate) struct ObjectTable {
     pages: Vec<Page>,
     vacant: Vec<u32>,
     /// Upper bound of all numbers in use.
@@ -53,12 +53,12 @@ pub struct ObjectTable {
 
 impl ObjectTable {
     /// Heap memory of all objects and their table in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes + self.allocated_pages * PAGE_OBJECTS * size_of::<Option<Object>>()
     }
 
     /// Stores an object and returns its number.
-    pub fn insert(&mut self, object: Object) -> u32 {
+    pub(crate) fn insert(&mut self, object: Object) -> u32 {
         self.bytes += object.heap_bytes();
         let number = match self.vacant.pop() {
             Some(number) => number,
@@ -83,7 +83,7 @@ impl ObjectTable {
     }
 
     /// Removes an object. Its number can be reused.
-    pub fn remove(&mut self, number: u32) -> Option<Object> {
+    pub(crate) fn remove(&mut self, number: u32) -> Option<Object> {
         let page = self.pages.get_mut(number as usize / PAGE_OBJECTS)?;
         let object = page.objects.get_mut(number as usize % PAGE_OBJECTS)?.take()?;
         page.len -= 1;
@@ -98,7 +98,11 @@ impl ObjectTable {
 
     /// Edits an object in place. Returns the result of `edit`, and the object's size before and after.
     #[inline]
-    pub fn edit<R>(&mut self, number: u32, edit: impl FnOnce(&mut Object) -> R) -> Option<(R, usize, usize)> {
+    pub(crate) fn edit<R>(
+        &mut self,
+        number: u32,
+        edit: impl FnOnce(&mut Object) -> R,
+    ) -> Option<(R, usize, usize)> {
         let page = self.pages.get_mut(number as usize / PAGE_OBJECTS)?;
         let object = page.objects.get_mut(number as usize % PAGE_OBJECTS)?.as_mut()?;
         let before = object.heap_bytes();
@@ -113,20 +117,20 @@ impl ObjectTable {
     /// # Panics
     /// The object is missing. A substitute would reach clients, replicas and snapshots as data.
     #[inline]
-    pub fn existing(&self, number: u32) -> &Object {
+    pub(crate) fn existing(&self, number: u32) -> &Object {
         self.get(number).expect("the object of an entry exists")
     }
 
     /// The object with this number, if there is one.
     #[inline]
-    pub fn get(&self, number: u32) -> Option<&Object> {
+    pub(crate) fn get(&self, number: u32) -> Option<&Object> {
         let page = self.pages.get(number as usize / PAGE_OBJECTS)?;
         page.objects.get(number as usize % PAGE_OBJECTS)?.as_ref()
     }
 
     /// Prefetches an object's place in the table, but not the memory that it owns.
     #[inline]
-    pub fn prefetch(&self, number: u32) {
+    pub(crate) fn prefetch(&self, number: u32) {
         let page = self.pages.get(number as usize / PAGE_OBJECTS);
         if let Some(place) = page.and_then(|page| page.objects.get(number as usize % PAGE_OBJECTS)) {
             cpu::prefetch_value(place);
@@ -135,7 +139,7 @@ impl ObjectTable {
 
     /// Recounts everything; for tests.
     #[cfg(test)]
-    pub fn validate(&self, entries: usize) {
+    pub(crate) fn validate(&self, entries: usize) {
         let held: Vec<&Object> = self.pages.iter().flat_map(|page| page.objects.iter().flatten()).collect();
         assert_eq!((held.len(), self.next_number as usize - self.vacant.len()), (entries, entries));
         assert_eq!(held.iter().map(|object| object.heap_bytes()).sum::<usize>(), self.bytes);

@@ -197,6 +197,7 @@ impl Keyspace {
     }
 
     /// The excess up to which clients' writes evict nothing.
+    #[inline]
     pub(crate) fn tolerated_bytes(&self) -> i64 {
         let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed) || self.is_rebalanced();
         // Without eviction, nothing would take an excess back, so writes fail at the limit itself.

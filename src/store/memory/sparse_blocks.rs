@@ -15,7 +15,7 @@ const BURST_MS: u64 = 1_000;
 /// Detects mass removals, such as the purge of migrated slots. Defragmentation pauses during a burst: the
 /// remaining entries of a sparse block are likely to be removed soon, and moving them would be wasted work.
 #[derive(Debug, Default)]
-pub struct DeletionBurst {
+pub(crate) struct DeletionBurst {
     since_ms: u64,
     entries: usize,
     was_ongoing: bool,
@@ -24,7 +24,7 @@ pub struct DeletionBurst {
 impl DeletionBurst {
     /// Whether a burst is in progress. Must be called regularly; a burst ends one to two seconds after its last
     /// removals.
-    pub fn is_ongoing(&mut self, entries: usize, now_ms: u64) -> bool {
+    pub(crate) fn is_ongoing(&mut self, entries: usize, now_ms: u64) -> bool {
         let falls = entries < self.entries - self.entries / BURST_SHARE;
         if now_ms.abs_diff(self.since_ms) < BURST_MS {
             return falls || self.was_ongoing;
@@ -36,7 +36,7 @@ impl DeletionBurst {
 
 /// The progress of one arena's defragmentation.
 #[derive(Debug, Default)]
-pub struct DefragState {
+pub(crate) struct DefragState {
     /// The used size class after which the next search begins.
     class: usize,
     /// Block at which the search within a class begins.
@@ -50,7 +50,7 @@ pub struct DefragState {
 impl DefragState {
     /// Fills `moves` with the next cells to move. The owner moves them and then calls
     /// [`DefragState::finish_slice`]. Returns false if no block is worth emptying.
-    pub fn next_moves(&mut self, arena: &mut Arena, moves: &mut Vec<Handle>) -> bool {
+    pub(crate) fn next_moves(&mut self, arena: &mut Arena, moves: &mut Vec<Handle>) -> bool {
         moves.clear();
         self.is_last_slice = false;
         let Some((block, from)) = self.source else { return self.choose_block(arena) };
@@ -61,7 +61,7 @@ impl DefragState {
     }
 
     /// Ends a slice. If not all cells could be moved, or at the block's end, the next slice chooses another block.
-    pub fn finish_slice(&mut self, arena: &mut Arena, moved_all: bool) {
+    pub(crate) fn finish_slice(&mut self, arena: &mut Arena, moved_all: bool) {
         if let Some((block, _)) = self.source
             && (self.is_last_slice || !moved_all)
         {
@@ -72,7 +72,7 @@ impl DefragState {
 
     /// The block that is being emptied, which takes no new entries.
     #[cfg(test)]
-    pub fn retired_block(&self) -> Option<usize> {
+    pub(crate) fn retired_block(&self) -> Option<usize> {
         self.source.map(|(block, _)| block)
     }
 

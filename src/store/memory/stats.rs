@@ -11,7 +11,7 @@ pub struct RemovalStats {
 
 /// Memory usage of a database in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryUsage {
+pub(crate) struct MemoryUsage {
     /// Resident memory, including free cells.
     pub bytes: i64,
     /// Free cells, which new entries use before memory grows.

@@ -5,7 +5,7 @@ use crate::memory::arena::Handle;
 
 /// The state of a key before or after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyState {
+pub(crate) enum KeyState {
     Absent,
     Persistent,
     Volatile,
@@ -20,7 +20,7 @@ impl KeyState {
 
 /// The part of an entry that changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Edit {
+pub(crate) enum Edit {
     /// The value is new, and perhaps the expiration.
     Whole,
     /// Only the expiration is new, or it has passed and the entry is stale.
@@ -35,7 +35,7 @@ pub enum Edit {
 
 /// The reason for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub(crate) enum Cause {
     /// A command, a record of another node, or a purge. The end of a hash field's TTL counts as such an edit, too.
     Write,
     /// The key's TTL or its stale window has ended.
@@ -45,7 +45,7 @@ pub enum Cause {
 
 /// A change of one key.
 #[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
+pub(crate) struct Change<'a> {
     pub slot: LocalSlot,
     pub key: &'a [u8],
     pub before: KeyState,

@@ -17,7 +17,7 @@ pub enum KeyEvent {
 }
 
 /// An event and its key.
-pub type KeyEventWithKey = (KeyEvent, Box<[u8]>);
+pub(crate) type KeyEventWithKey = (KeyEvent, Box<[u8]>);
 
 /// An event in one of the databases of a shard.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use larder_base::lock::Mutex;
 
 /// Largest size of one list, including `HEAD_BYTES` for every name.
-pub const MODIFIED_KEYS_MAX_BYTES: usize = 4 << 20;
+const MODIFIED_KEYS_MAX_BYTES: usize = 4 << 20;
 /// Header of a name: its length, whether the server itself changed the key, and the sequence number.
 const HEAD_BYTES: usize = 8;
 /// Larger buffers are released when they are emptied.

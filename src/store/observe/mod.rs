@@ -18,12 +18,12 @@
 //! ```
 
 mod all_shards;
-pub mod change;
+pub(crate) mod change;
 mod delivery;
 pub mod events;
 pub mod fill_leases;
 pub mod fill_registry;
 pub mod invalidation;
 pub(super) mod observers;
-pub mod recent_misses;
-pub mod registry;
+pub(crate) mod recent_misses;
+pub(crate) mod registry;

@@ -11,19 +11,19 @@ use ahash::RandomState;
 /// The only logical database that a shard of a cluster node has. Databases 1 to 15 have shards of their own.
 pub const MIGRATION_DB: usize = 0;
 /// Default bound of one set's keys, including `KEY_OVERHEAD_BYTES` for each.
-pub const DIRTY_KEYS_MAX_BYTES: usize = 1024 * 1024;
+pub(crate) const DIRTY_KEYS_MAX_BYTES: usize = 1024 * 1024;
 /// Concurrent sets on one database of one shard.
-pub const DIRTY_KEY_SETS_MAX: usize = 8;
+pub(crate) const DIRTY_KEY_SETS_MAX: usize = 8;
 /// Memory of a key beyond its own bytes: its allocation and its place in the set.
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 48;
 
 /// Names an open set of one database in one shard, until it is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DirtyKeysId(pub(crate) u8);
+pub(crate) struct DirtyKeysId(pub(crate) u8);
 
 /// Changes taken from a set.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct DirtyBatch {
+pub(crate) struct DirtyBatch {
     /// Keys that were set, modified or removed, unordered.
     pub keys: Vec<Box<[u8]>>,
     /// All keys were removed. `keys` changed after that.

@@ -16,9 +16,9 @@ use crate::value::rdb::{self, PartSize};
 use larder_base::slot::Slot;
 
 /// Approximate entries of one step of the scan.
-pub const ENTRIES_PER_STEP: usize = 256;
+pub(crate) const ENTRIES_PER_STEP: usize = 256;
 /// Approximate bytes of one step of the scan.
-pub const BYTES_PER_STEP: usize = 256 * 1024;
+pub(crate) const BYTES_PER_STEP: usize = 256 * 1024;
 /// Entries that are located together, so that their cache misses overlap.
 const ENTRIES_PER_SCAN: usize = 32;
 

@@ -467,7 +467,8 @@ impl SlotExport {
     }
 
     /// Number of overflows, each of which restarted the scan of a shard's slots.
-    pub fn overflows(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn overflows(&self) -> u64 {
         self.overflows
     }
 

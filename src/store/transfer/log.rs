@@ -24,7 +24,7 @@ use larder_base::slot::Slot;
 
 /// Length of the open block from which the log is dropped: a replica could not hold the unit. A single change may
 /// be longer.
-pub const UNIT_BYTES_MAX: usize = 64 << 20;
+pub(crate) const UNIT_BYTES_MAX: usize = 64 << 20;
 /// Larger buffers are not kept for the next block.
 const RETAINED_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a node. Otherwise
@@ -48,7 +48,7 @@ pub enum SealCost {
 
 /// The changes of one database in one shard. It exists only while another node replicates one of the slots.
 #[derive(Debug)]
-pub struct ReplicationLog {
+pub(crate) struct ReplicationLog {
     shard: usize,
     /// For each slot of the shard, the block with its last change, or [`NOT_LOGGED`].
     slots: Vec<u64>,

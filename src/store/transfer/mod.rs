@@ -22,7 +22,7 @@ pub mod block;
 pub(super) mod changes;
 pub mod digest;
 pub mod dirty_keys;
-pub mod encode;
+pub(crate) mod encode;
 pub mod export;
 pub mod import;
 pub mod log;

@@ -37,9 +37,9 @@ use larder_base::slot::Slot;
 pub const PART_BYTES: usize = 256 * 1024;
 /// Values from this size on take more than some milliseconds to copy, encode or decode. A replication thread leaves
 /// that work to another thread, because it must renew the node's lease in time.
-pub const LONG_VALUE_BYTES: usize = 8 << 20;
+pub(crate) const LONG_VALUE_BYTES: usize = 8 << 20;
 /// Longest key, and longest value: as long as a request may be.
-pub const BODY_BYTES_MAX: u64 = u32::MAX as u64;
+const BODY_BYTES_MAX: u64 = u32::MAX as u64;
 
 const VERSION: u8 = 2;
 const KIND_BITS: u32 = 4;

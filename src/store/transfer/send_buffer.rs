@@ -42,18 +42,18 @@ pub(crate) struct SharedEntry {
 
 impl SharedEntry {
     /// Bytes of key and value.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.value.len()
     }
 
     /// The bytes that the store has allocated and counted already. Collections are encoded into a new buffer.
-    pub fn shared_bytes(&self) -> usize {
+    pub(crate) fn shared_bytes(&self) -> usize {
         if self.meta.body == BodyKind::String { self.value.len() } else { 0 }
     }
 
     /// Appends the record that follows `sent` bytes of key and value. Returns the bytes sent after it, or `None` if it
     /// was the last record.
-    pub fn encode_into(&self, sent: usize, out: &mut Vec<u8>) -> Option<usize> {
+    pub(crate) fn encode_into(&self, sent: usize, out: &mut Vec<u8>) -> Option<usize> {
         let Self { meta, attributes, slot, key, value } = self;
         let attributes = attributes.as_attributes();
         let total = self.bytes();

@@ -67,7 +67,7 @@ pub fn of_whole_value(value: ValueRef<'_>, seed: u64) -> u64 {
 }
 
 /// Number of bytes that [`of_value`] reads, in O(elements).
-pub fn content_bytes(value: ValueRef<'_>, now_ms: u64) -> usize {
+pub(crate) fn content_bytes(value: ValueRef<'_>, now_ms: u64) -> usize {
     let mut bytes = 0;
     for_each_element(value, now_ms, |_, first, second| bytes += first.len() + second.len());
     bytes

@@ -63,7 +63,7 @@ impl DirtyElements {
 
     /// Records that an element was added, changed or removed. Does nothing if the collection is not tracked.
     #[inline]
-    pub fn mark_dirty(&mut self, name: &[u8]) {
+    pub(crate) fn mark_dirty(&mut self, name: &[u8]) {
         if self.0.is_some() {
             self.record(name);
         }
@@ -91,13 +91,13 @@ impl DirtyElements {
     }
 
     /// Starts tracking with an empty set. The previous tracker with the same purpose, if any, loses its names.
-    pub fn start_tracking(&mut self, tracker: Tracker, id: TrackerId) {
+    pub(crate) fn start_tracking(&mut self, tracker: Tracker, id: TrackerId) {
         self.0.get_or_insert_default()[tracker as usize] =
             Some(TrackedNames { id, names: DirtyKeys::default() });
     }
 
     /// Starts all trackers of another set here, with empty sets. Returns whether there are any.
-    pub fn start_trackers_of(&mut self, other: &Self) -> bool {
+    pub(crate) fn start_trackers_of(&mut self, other: &Self) -> bool {
         for tracker in Tracker::ALL {
             if let Some(id) = other.tracker(tracker) {
                 self.start_tracking(tracker, id);
@@ -107,20 +107,20 @@ impl DirtyElements {
     }
 
     /// The current tracker with this purpose, if there is one.
-    pub fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
+    pub(crate) fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
         let tracked = self.0.as_ref()?[tracker as usize].as_ref();
         tracked.map(|tracked| tracked.id)
     }
 
     /// Whether there is any tracker.
     #[inline]
-    pub fn is_tracked(&self) -> bool {
+    pub(crate) fn is_tracked(&self) -> bool {
         self.0.is_some()
     }
 
     /// Number of recorded names that [`take`](Self::take) has not removed. `None` unless every change since the
     /// tracker started was recorded.
-    pub fn changed_len(&self, id: TrackerId) -> Option<usize> {
+    pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
         let mut trackers = self.0.as_ref()?.iter().flatten();
         trackers.find(|tracked| tracked.id == id).map(|tracked| tracked.names.len())
     }
@@ -140,7 +140,7 @@ impl DirtyElements {
     }
 
     /// Ends a tracker and frees its names.
-    pub fn stop_tracking(&mut self, tracker: Tracker) {
+    pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
         if let Some(trackers) = &mut self.0 {
             trackers[tracker as usize] = None;
             self.release_idle();

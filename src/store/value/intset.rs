@@ -9,7 +9,7 @@ use crate::memory::size_class::size_class;
 
 const HEADER_BYTES: usize = 8;
 /// Most integers, as in Redis: the array stays within 8 GiB.
-pub const INTS_MAX: usize = 1 << 30;
+pub(crate) const INTS_MAX: usize = 1 << 30;
 
 /// A borrowed intset: sorted integers of equal width, in Redis's format.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub struct Ints<'a> {
 impl<'a> Ints<'a> {
     /// Wraps `bytes` without validation. An incomplete last integer is ignored.
     #[inline]
-    pub fn from_trusted(bytes: &'a [u8]) -> Self {
+    pub(crate) fn from_trusted(bytes: &'a [u8]) -> Self {
         let width = match bytes.first() {
             Some(2) => 2,
             Some(4) => 4,
@@ -33,7 +33,7 @@ impl<'a> Ints<'a> {
     }
 
     /// Validates an untrusted intset, which must not be empty.
-    pub fn from_untrusted(bytes: &'a [u8]) -> Option<Self> {
+    pub(crate) fn from_untrusted(bytes: &'a [u8]) -> Option<Self> {
         let width = u32::from_le_bytes(bytes.get(..4)?.try_into().ok()?) as usize;
         let count = u32::from_le_bytes(bytes.get(4..HEADER_BYTES)?.try_into().ok()?) as usize;
         let rows = bytes.len() - HEADER_BYTES;
@@ -45,7 +45,7 @@ impl<'a> Ints<'a> {
     }
 
     /// Copies the intset, header included.
-    pub fn to_bytes(self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + self.rows.len());
         bytes.extend_from_slice(&(self.width as u32).to_le_bytes());
         bytes.extend_from_slice(&(self.len() as u32).to_le_bytes());
@@ -125,13 +125,13 @@ pub struct IntBuf(Vec<u8>);
 impl IntBuf {
     /// Wraps `bytes` without validation.
     #[inline]
-    pub fn from_vec(bytes: Vec<u8>) -> Self {
+    pub(crate) fn from_vec(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
     /// Borrows the intset for reading.
     #[inline]
-    pub fn as_ints(&self) -> Ints<'_> {
+    pub(crate) fn as_ints(&self) -> Ints<'_> {
         Ints::from_trusted(&self.0)
     }
 
@@ -149,7 +149,7 @@ impl IntBuf {
 
     /// Heap memory of the buffer.
     #[inline]
-    pub fn capacity_bytes(&self) -> usize {
+    pub(crate) fn capacity_bytes(&self) -> usize {
         size_class(self.0.capacity())
     }
 
@@ -194,7 +194,7 @@ impl IntBuf {
     }
 
     /// Removes the integer at `index`, if there is one.
-    pub fn remove_at(&mut self, index: usize) {
+    pub(crate) fn remove_at(&mut self, index: usize) {
         let ints = self.as_ints();
         let count = ints.len();
         let width = ints.width;

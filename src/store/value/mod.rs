@@ -18,11 +18,11 @@
 //! To add a type, create its module, implement [`Collection`] there and add a line to `types!` below.
 
 pub mod digest;
-pub mod dirty_elements;
+pub(crate) mod dirty_elements;
 pub mod hash;
 pub mod hash_table;
 pub mod hll;
-pub mod intset;
+pub(crate) mod intset;
 pub mod list;
 pub mod listpack;
 pub mod rdb;
@@ -104,13 +104,13 @@ impl PackedEncoding {
     /// # Panics
     /// No encoding has the number. Use [`Self::try_from_number`] for input.
     #[inline]
-    pub fn from_number(number: u8) -> Self {
+    pub(crate) fn from_number(number: u8) -> Self {
         Self::try_from_number(number).expect("the number of an encoding")
     }
 
     /// The encoding with this number, or `None` if there is none.
     #[inline]
-    pub fn try_from_number(number: u8) -> Option<Self> {
+    pub(crate) fn try_from_number(number: u8) -> Option<Self> {
         Some(match number {
             1 => Self::List,
             2 => Self::Hash,
@@ -405,7 +405,7 @@ impl Value {
     }
 
     /// Ends a tracker, and forgets the changes that were not sent.
-    pub fn stop_tracking(&mut self, tracker: Tracker) {
+    pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
         match self {
             Self::List(list::List::Chunks(chunks)) => chunks.stop_tracking(tracker),
             Self::Stream(stream) => stream.stop_tracking(tracker),
@@ -418,7 +418,7 @@ impl Value {
     }
 
     /// The current tracker with this purpose, if there is one.
-    pub fn tracker(&mut self, tracker: Tracker) -> Option<TrackerId> {
+    pub(crate) fn tracker(&mut self, tracker: Tracker) -> Option<TrackerId> {
         match self {
             Self::List(list) => list.chunks_mut()?.tracker(tracker),
             Self::Stream(stream) => stream.tracker(tracker),
@@ -428,7 +428,7 @@ impl Value {
 
     /// Number of changed parts (elements, list chunks, stream nodes) that are not sent yet. `None` if this tracker
     /// does not track the value, or no longer does.
-    pub fn changed_len(&mut self, id: TrackerId) -> Option<usize> {
+    pub(crate) fn changed_len(&mut self, id: TrackerId) -> Option<usize> {
         match self {
             Self::List(list) => list.chunks_mut()?.changed_len(id),
             Self::Stream(stream) => stream.changed_len(id),

@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use larder::base::lock::Mutex;
-use larder::base::slot::Slot;
-use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
-use larder::cluster::rebalance;
-use larder::cluster::slot_table::in_sync::ReplicaChange;
-use larder::cluster::slot_table::{Member, MembershipState, NewAbsence, SlotRange, SlotTable, TableChange};
+use larder_base::lock::Mutex;
+use larder_base::slot::Slot;
+use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder_cluster::rebalance;
+use larder_cluster::slot_table::in_sync::ReplicaChange;
+use larder_cluster::slot_table::{Member, MembershipState, NewAbsence, SlotRange, SlotTable, TableChange};
 use stateright::{Model, Property};
 
 const SLOT: u16 = 0;

@@ -20,7 +20,7 @@ use std::time::Instant;
 
 use absences::Absences;
 use bootstrap::ColdStart;
-use larder::config::choices::WriteAcks;
+use larder_config::choices::WriteAcks;
 use leases::Leases;
 use replica_reads::ReplicaReads;
 use replicas::Replicas;

@@ -11,7 +11,7 @@
 //! - One write and one read are in progress at a time.
 //! - The witnesses make their statements at one moment. A later statement can only know more.
 
-use larder::config::choices::WriteAcks;
+use larder_config::choices::WriteAcks;
 use stateright::{Model, Property};
 
 const NODES: usize = 3;

@@ -33,7 +33,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments of `larder cluster demo`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
-pub struct DemoArgs {
+pub(crate) struct DemoArgs {
     /// Port of the first node's gateway, for any client; the other ports are the first free ones from 7001
     #[arg(short, long, value_name = "port", default_value_t = 7000, value_parser = value_parser!(u16).range(1..))]
     port: u16,
@@ -46,7 +46,7 @@ pub struct DemoArgs {
 }
 
 /// Runs the nodes until a signal arrives. The error is one line for the user.
-pub fn run(args: &DemoArgs) -> anyhow::Result<()> {
+pub(crate) fn run(args: &DemoArgs) -> anyhow::Result<()> {
     let stop = signals::watch().context("cannot install signal handlers")?;
     let mut nodes = nodes::plan(args.port)?;
     say(&format!("Starting {NODES} nodes with {MAXMEMORY} of memory each ...\n"))?;

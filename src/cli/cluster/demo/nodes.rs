@@ -43,7 +43,7 @@ impl Port {
     }
 
     /// The server at this port.
-    pub fn target(&self) -> ServerTarget {
+    pub(crate) fn target(&self) -> ServerTarget {
         ServerTarget {
             endpoint: Endpoint::Tcp(Ipv4Addr::LOCALHOST.to_string(), self.number),
             user: String::new(),
@@ -99,7 +99,7 @@ pub(super) fn plan(first_gateway: u16) -> anyhow::Result<Vec<Node>> {
 
 impl Node {
     /// Starts a process, which has no keys.
-    pub fn start(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn start(&mut self) -> anyhow::Result<()> {
         let Self { name, client, gateway, page, cluster, seeds, .. } = &*self;
         // With a name of its own, the cluster does not admit the nodes that a killed demo has left behind.
         let flags = format!(
@@ -126,12 +126,12 @@ impl Node {
     }
 
     /// The id of its process; `None` while it is down.
-    pub fn pid(&self) -> Option<u32> {
+    pub(crate) fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
     /// Whether the process has ended since the last call. Fails if it has ended with an error, which a new one would repeat.
-    pub fn has_just_ended(&mut self) -> anyhow::Result<bool> {
+    pub(crate) fn has_just_ended(&mut self) -> anyhow::Result<bool> {
         let Some(process) = &mut self.process else { return Ok(false) };
         let Some(status) = process.try_wait().context("cannot watch a node")? else { return Ok(false) };
         self.process = None;
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Ends the process at once, as `kill -9` does.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         if let Some(process) = &mut self.process {
             // Both fail only if the process has ended already.
             let _ = process.kill();

@@ -19,7 +19,7 @@ pub(super) struct Story {
 
 impl Story {
     /// Begins with a cluster that has formed by this Unix time.
-    pub fn new(formed_ms: u64) -> Self {
+    pub(crate) fn new(formed_ms: u64) -> Self {
         Self {
             formed_ms,
             events: PrintedEvents::default(),
@@ -30,7 +30,7 @@ impl Story {
     }
 
     /// The lines for all that has changed since the last overview.
-    pub fn news(&mut self, overview: Overview) -> String {
+    pub(crate) fn news(&mut self, overview: Overview) -> String {
         let healed = if self.is_healing { healed(&overview) } else { None };
         let Overview { at_ms, health, reason, next_step, mut events, .. } = overview;
         events.retain(|event| event.at_ms >= self.formed_ms);

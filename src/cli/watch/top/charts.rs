@@ -25,7 +25,7 @@ const HEIGHTS: [[usize; 6]; 5] =
 
 /// The time that the history covers at least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Period {
+pub(crate) enum Period {
     Minute,
     Hour,
 }
@@ -160,7 +160,7 @@ fn sum(numbers: &[u64]) -> f64 {
 }
 
 /// The charts above one axis of time. They grow as far as `height` lines allow, from one line each.
-pub fn history(overview: &Overview, period: Period, width: usize, height: usize) -> Lines {
+pub(crate) fn history(overview: &Overview, period: Period, width: usize, height: usize) -> Lines {
     let cells = width.saturating_sub(NAME_WIDTH + VALUE_WIDTH + SCALE_WIDTH + 2).max(1);
     let timeline = Timeline::new(overview, period, cells);
     let series = timeline.series;
@@ -201,7 +201,7 @@ pub fn history(overview: &Overview, period: Period, width: usize, height: usize)
 }
 
 /// The predicted hit ratio for each size of the memory, with a bar.
-pub fn curve(points: &[CurvePoint], width: usize) -> Lines {
+pub(crate) fn curve(points: &[CurvePoint], width: usize) -> Lines {
     if points.is_empty() {
         return Lines::new();
     }
@@ -229,7 +229,7 @@ pub fn curve(points: &[CurvePoint], width: usize) -> Lines {
 }
 
 /// A number per second, as in `12,400/s`. A rare thing has a decimal, so that it does not pass for none.
-pub fn rate(per_second: f64) -> String {
+pub(crate) fn rate(per_second: f64) -> String {
     if per_second > 0.0 && per_second < 0.95 {
         format!("{:.1}/s", per_second.max(0.1))
     } else {
@@ -238,12 +238,12 @@ pub fn rate(per_second: f64) -> String {
 }
 
 /// A share from 0 to 1, as in `97.3 %`; a dash for none.
-pub fn percent(share: Option<f64>) -> String {
+pub(crate) fn percent(share: Option<f64>) -> String {
     share.map_or_else(|| "-".to_owned(), |share| format!("{:.1} %", share * 100.0))
 }
 
 /// The time of a command, as in `85 µs` or `1.2 ms`.
-pub fn latency(us: u64) -> String {
+pub(crate) fn latency(us: u64) -> String {
     match us {
         0 => "-".to_owned(),
         1..1000 => format!("{us} µs"),

@@ -13,7 +13,7 @@ use larder_hub::overview::model::Overview;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Starts the thread, which ends with the receiver. After an error it connects again.
-pub fn start(target: ServerTarget) -> io::Result<Receiver<anyhow::Result<Overview>>> {
+pub(crate) fn start(target: ServerTarget) -> io::Result<Receiver<anyhow::Result<Overview>>> {
     let (sender, receiver) = mpsc::sync_channel(1);
     thread::Builder::new().name("larder-feed".to_owned()).spawn(move || {
         let mut connection = None;

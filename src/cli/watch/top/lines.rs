@@ -8,22 +8,22 @@ use ratatui::text::{Line, Span};
 
 use crate::table::{Table, cut, start_within, width_of};
 
-pub const PLAIN: Style = Style::new();
-pub const STRONG: Style = Style::new().add_modifier(Modifier::BOLD);
-pub const FAINT: Style = Style::new().add_modifier(Modifier::DIM);
-pub const ACCENT: Style = Style::new().fg(Color::Cyan);
-pub const GOOD: Style = Style::new().fg(Color::Green);
-pub const WARNING: Style = Style::new().fg(Color::Yellow);
-pub const BAD: Style = Style::new().fg(Color::Red);
+pub(crate) const PLAIN: Style = Style::new();
+pub(crate) const STRONG: Style = Style::new().add_modifier(Modifier::BOLD);
+pub(crate) const FAINT: Style = Style::new().add_modifier(Modifier::DIM);
+pub(crate) const ACCENT: Style = Style::new().fg(Color::Cyan);
+pub(crate) const GOOD: Style = Style::new().fg(Color::Green);
+pub(crate) const WARNING: Style = Style::new().fg(Color::Yellow);
+pub(crate) const BAD: Style = Style::new().fg(Color::Red);
 
 /// Width of the word before a text, with its gap, as in `larder status`.
-pub const LABEL_WIDTH: usize = 9;
+pub(crate) const LABEL_WIDTH: usize = 9;
 
 /// A part of the screen.
-pub type Lines = Vec<Line<'static>>;
+pub(crate) type Lines = Vec<Line<'static>>;
 
 /// A text in lines of at most `width` cells. The first line begins with `lead`, and the others are indented as far.
-pub fn wrapped(lead: Span<'static>, text: &str, style: Style, width: usize) -> Lines {
+pub(crate) fn wrapped(lead: Span<'static>, text: &str, style: Style, width: usize) -> Lines {
     let indent = Span::raw(" ".repeat(lead.width()));
     // Two cells hold any character, so that each line makes progress.
     let room = width.saturating_sub(lead.width()).max(2);
@@ -42,35 +42,35 @@ pub fn wrapped(lead: Span<'static>, text: &str, style: Style, width: usize) -> L
 }
 
 /// A wrapped text after a word such as `next`.
-pub fn labelled(label: &str, text: &str, style: Style, width: usize) -> Lines {
+pub(crate) fn labelled(label: &str, text: &str, style: Style, width: usize) -> Lines {
     wrapped(Span::styled(format!("{label:<LABEL_WIDTH$}"), FAINT), text, style, width)
 }
 
 /// A wrapped text.
-pub fn paragraph(text: &str, style: Style, width: usize) -> Lines {
+pub(crate) fn paragraph(text: &str, style: Style, width: usize) -> Lines {
     wrapped(Span::raw(""), text, style, width)
 }
 
 /// A title above some lines.
-pub fn section(title: &str, mut body: Lines) -> Lines {
+pub(crate) fn section(title: &str, mut body: Lines) -> Lines {
     body.insert(0, Span::styled(title.to_owned(), STRONG).into());
     body
 }
 
 /// A table with faint titles. `style_of` gives the style of the item with an index.
-pub fn table<T>(table: &Table<'_, T>, width: usize, style_of: impl Fn(usize) -> Style) -> Lines {
+pub(crate) fn table<T>(table: &Table<'_, T>, width: usize, style_of: impl Fn(usize) -> Style) -> Lines {
     let rows = table.lines(width).into_iter().enumerate();
     rows.map(|(row, text)| Span::styled(text, row.checked_sub(1).map_or(FAINT, &style_of)).into()).collect()
 }
 
 /// The parts that are not empty, with an empty line between two.
-pub fn stacked(parts: impl IntoIterator<Item = Lines>) -> Lines {
+pub(crate) fn stacked(parts: impl IntoIterator<Item = Lines>) -> Lines {
     let parts: Vec<Lines> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     parts.join(&Line::default())
 }
 
 /// Two parts side by side. The right one begins at `column`.
-pub fn beside(mut left: Lines, right: Lines, column: usize) -> Lines {
+pub(crate) fn beside(mut left: Lines, right: Lines, column: usize) -> Lines {
     left.resize(left.len().max(right.len()), Line::default());
     for (line, added) in left.iter_mut().zip(right) {
         line.push_span(" ".repeat(column.saturating_sub(line.width())));
@@ -80,7 +80,7 @@ pub fn beside(mut left: Lines, right: Lines, column: usize) -> Lines {
 }
 
 /// As many of the items as fit in `width` cells, and the number of the others. The first one is cut if need be.
-pub fn listed(items: &[String], width: usize) -> String {
+pub(crate) fn listed(items: &[String], width: usize) -> String {
     let first = |shown: usize| match items.len() - shown {
         0 => items.join(", "),
         others => format!("{} and {others} more", items[..shown].join(", ")),

@@ -40,7 +40,7 @@ const REPORT_WIDTH: usize = 200;
 
 /// The flags of `larder top`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct TopArgs {
+pub(crate) struct TopArgs {
     /// Print one report as plain text, as without a terminal; exit as `larder status` does
     #[arg(long)]
     once: bool,
@@ -53,7 +53,7 @@ pub struct TopArgs {
 ///
 /// # Errors
 /// One line for the user, if the first request or the terminal fails. Later requests that fail show on the screen.
-pub fn run(target: &ServerTarget, args: TopArgs) -> anyhow::Result<Output> {
+pub(crate) fn run(target: &ServerTarget, args: TopArgs) -> anyhow::Result<Output> {
     let overview = fetch(target)?;
     let health = HealthReport::of(&overview);
     if args.json {

@@ -22,7 +22,7 @@ const OUTDATED_MS: u64 = 4000;
 const SELECTED: Style = STRONG.add_modifier(Modifier::REVERSED);
 
 /// The newest overview, and the choices of the user.
-pub struct Screen {
+pub(crate) struct Screen {
     endpoint: Endpoint,
     overview: Overview,
     /// The time of the overview's arrival, on the clock of the caller.
@@ -40,7 +40,7 @@ pub struct Screen {
 
 impl Screen {
     /// Begins at the first tab. `now_ms` is from a monotonic clock, as for the other methods.
-    pub fn new(endpoint: Endpoint, overview: Overview, now_ms: u64) -> Self {
+    pub(crate) fn new(endpoint: Endpoint, overview: Overview, now_ms: u64) -> Self {
         Self {
             endpoint,
             overview,
@@ -54,7 +54,7 @@ impl Screen {
     }
 
     /// Takes the result of a request. After a failure, the last overview stays.
-    pub fn receive(&mut self, reply: anyhow::Result<Overview>, now_ms: u64) {
+    pub(crate) fn receive(&mut self, reply: anyhow::Result<Overview>, now_ms: u64) {
         match reply {
             Ok(overview) => {
                 self.overview = overview;
@@ -66,7 +66,7 @@ impl Screen {
     }
 
     /// Handles a key.
-    pub fn press(&mut self, key: KeyCode) {
+    pub(crate) fn press(&mut self, key: KeyCode) {
         match key {
             KeyCode::Char(digit @ '1'..='9') => self.select(digit as usize - '1' as usize),
             KeyCode::Tab | KeyCode::Right => self.select((self.tab + 1) % TABS.len()),
@@ -91,7 +91,7 @@ impl Screen {
     }
 
     /// Fills a buffer of any size.
-    pub fn draw(&mut self, buffer: &mut Buffer, now_ms: u64) {
+    pub(crate) fn draw(&mut self, buffer: &mut Buffer, now_ms: u64) {
         let area = buffer.area;
         let width = usize::from(area.width);
         let age_ms = now_ms.saturating_sub(self.received_ms);

@@ -19,7 +19,7 @@ use larder_hub::overview::model::{Load, Overview};
 const DAY_MS: u64 = 86_400_000;
 
 /// The present load of all nodes in words, for a report without charts.
-pub fn total(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn total(overview: &Overview, width: usize) -> Lines {
     let total = &overview.total;
     let text = format!(
         "requests {}, hit ratio {}, evictions {}, p99 {}, errors {}, memory {}",
@@ -34,7 +34,7 @@ pub fn total(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The load of each node.
-pub fn node_load(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn node_load(overview: &Overview, width: usize) -> Lines {
     let uptime = |started_ms| duration(overview.at_ms.saturating_sub(started_ms));
     let table = Table::new(&overview.nodes)
         .left("node", |node| node.name.clone())
@@ -49,7 +49,7 @@ pub fn node_load(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The lanes of the slots, and the owners of the databases. It is empty for a single server.
-pub fn placement(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn placement(overview: &Overview, width: usize) -> Lines {
     if !overview.is_cluster {
         return Lines::new();
     }
@@ -71,12 +71,12 @@ pub fn placement(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The migrations, one in each line.
-pub fn migrations(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn migrations(overview: &Overview, width: usize) -> Lines {
     report::migrations(overview).iter().flat_map(|text| labelled("moving", text, WARNING, width)).collect()
 }
 
 /// The nodes that are down, and those that wait for something.
-pub fn absences(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn absences(overview: &Overview, width: usize) -> Lines {
     let mut lines = Lines::new();
     for member in &overview.nodes {
         if let Some(downtime) = downtime(member, overview.at_ms) {
@@ -88,7 +88,7 @@ pub fn absences(overview: &Overview, width: usize) -> Lines {
 }
 
 /// All checks with their results.
-pub fn checks(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn checks(overview: &Overview, width: usize) -> Lines {
     let mut body = Lines::new();
     for check in &overview.checks {
         let result =
@@ -99,7 +99,7 @@ pub fn checks(overview: &Overview, width: usize) -> Lines {
 }
 
 /// A line each for hot keys, saved loads and the advice, as far as there are any.
-pub fn highlights(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn highlights(overview: &Overview, width: usize) -> Lines {
     let room = width.saturating_sub(LABEL_WIDTH);
     let hot_keys = overview.hot_keys.iter().map(|hot| format!("{} ({}/s)", hot.key, count(hot.per_second)));
     // Without a curve, the sentences add nothing to the charts.
@@ -111,7 +111,7 @@ pub fn highlights(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The loads that GUARD has saved, and its longest waits in vain, if any.
-pub fn gain_and_cost_of_guard(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn gain_and_cost_of_guard(overview: &Overview, width: usize) -> Lines {
     let mut lines = match overview.saved_loads {
         0 => Lines::new(),
         loads => labelled(
@@ -126,7 +126,7 @@ pub fn gain_and_cost_of_guard(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The way to connect to an empty server, and the first things to try. It is empty once there are keys.
-pub fn welcome(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines {
+pub(crate) fn welcome(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines {
     // A node that does not answer may have keys.
     if overview.total.keys > 0 || overview.nodes.iter().any(|node| node.load.is_none()) {
         return Lines::new();
@@ -177,7 +177,7 @@ fn node(overview: &Overview, name: &str) -> String {
 }
 
 /// The most requested keys.
-pub fn hot_keys(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn hot_keys(overview: &Overview, width: usize) -> Lines {
     if overview.has_names && overview.hot_keys.is_empty() {
         return section("Hot keys", paragraph("no key is hot", FAINT, width));
     }
@@ -190,7 +190,7 @@ pub fn hot_keys(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The prefixes with their memory and misses.
-pub fn prefixes(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn prefixes(overview: &Overview, width: usize) -> Lines {
     let table = Table::new(&overview.prefixes)
         .left("prefix", |row| if row.prefix.is_empty() { "(none)".to_owned() } else { row.prefix.clone() })
         .right("db", |row| database(row.db))
@@ -207,7 +207,7 @@ pub fn prefixes(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The largest keys of a sample.
-pub fn largest_keys(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn largest_keys(overview: &Overview, width: usize) -> Lines {
     let table = Table::new(&overview.largest_keys)
         .left("key", |large| large.key.clone())
         .right("db", |large| database(large.db))
@@ -217,7 +217,7 @@ pub fn largest_keys(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The newest entries of the slow logs.
-pub fn slow_commands(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn slow_commands(overview: &Overview, width: usize) -> Lines {
     let table = Table::new(&overview.slow_commands)
         .left("UTC", |slow| time_of_day(slow.at_ms))
         .right("took", |slow| latency(slow.took_us))
@@ -228,7 +228,7 @@ pub fn slow_commands(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The connections with the most commands.
-pub fn clients(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn clients(overview: &Overview, width: usize) -> Lines {
     let table = Table::new(&overview.clients)
         .left("address", |client| client.address.clone())
         .right("requests", |client| rate(client.per_second as f64))
@@ -239,13 +239,13 @@ pub fn clients(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The events, the newest first.
-pub fn events(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn events(overview: &Overview, width: usize) -> Lines {
     let body = event_lines(overview, width);
     section("Events (UTC)", if body.is_empty() { paragraph("none", FAINT, width) } else { body })
 }
 
 /// The events without a title. A warning has a `!`, as below the charts.
-pub fn event_lines(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn event_lines(overview: &Overview, width: usize) -> Lines {
     let mut body = Lines::new();
     for event in overview.events.iter().rev() {
         let (mark, style) = if event.is_warning { ('!', WARNING) } else { (' ', PLAIN) };
@@ -266,14 +266,14 @@ pub fn event_lines(overview: &Overview, width: usize) -> Lines {
 }
 
 /// The worth of more or less memory, as a curve and in words.
-pub fn memory_advice(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn memory_advice(overview: &Overview, width: usize) -> Lines {
     let sentences = overview.advice.sentences.iter().flat_map(|sentence| paragraph(sentence, PLAIN, width));
     let body = lines::stacked([sentences.collect(), charts::curve(&overview.advice.curve, width)]);
     section("Hit ratio by memory", body)
 }
 
 /// The suggested rules with their commands, if there are any.
-pub fn rules(overview: &Overview, width: usize) -> Lines {
+pub(crate) fn rules(overview: &Overview, width: usize) -> Lines {
     let mut body = Lines::new();
     for rule in &overview.advice.rules {
         body.extend(paragraph(&rule.reason, PLAIN, width));

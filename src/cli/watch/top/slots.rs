@@ -12,7 +12,7 @@ const LANE_WIDTH_MIN: usize = 24;
 const GAP: &str = "  ";
 
 /// A table of the nodes, in the colors of their states.
-pub fn node_lines(overview: &Overview, table: &Table<'_, NodeRow>, width: usize) -> Lines {
+pub(crate) fn node_lines(overview: &Overview, table: &Table<'_, NodeRow>, width: usize) -> Lines {
     lines::table(table, width, |node| match overview.nodes[node].condition {
         Condition::Up => PLAIN,
         Condition::Starting | Condition::Waiting | Condition::Draining | Condition::Restarting => WARNING,
@@ -21,7 +21,7 @@ pub fn node_lines(overview: &Overview, table: &Table<'_, NodeRow>, width: usize)
 }
 
 /// As [`node_lines`], with a lane after each node, and one for the slots that have no owner.
-pub fn with_lanes(overview: &Overview, table: &Table<'_, NodeRow>, width: usize) -> Lines {
+pub(crate) fn with_lanes(overview: &Overview, table: &Table<'_, NodeRow>, width: usize) -> Lines {
     if overview.slots.is_empty() || width < 2 * LANE_WIDTH_MIN {
         return node_lines(overview, table, width);
     }

@@ -22,7 +22,7 @@ const SIDE_LINES_MIN: usize = 5;
 
 /// The input of a tab.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     pub overview: &'a Overview,
     pub endpoint: &'a Endpoint,
     pub period: Period,
@@ -32,13 +32,13 @@ pub struct View<'a> {
 }
 
 /// A page of the screen.
-pub struct Tab {
+pub(crate) struct Tab {
     pub name: &'static str,
     pub lines: fn(View<'_>) -> Lines,
 }
 
 /// The tabs in the order of their keys.
-pub const TABS: [Tab; 6] = [
+pub(crate) const TABS: [Tab; 6] = [
     Tab { name: "Overview", lines: first },
     Tab { name: "Nodes", lines: nodes },
     Tab { name: "Keys", lines: keys },
@@ -138,7 +138,7 @@ fn pair(view: View<'_>, left: Section, right: Section) -> Lines {
 }
 
 /// The sections of `--once` after the summary.
-pub fn report(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines {
+pub(crate) fn report(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines {
     let head = [sections::total, sections::gain_and_cost_of_guard, sections::migrations]
         .map(|part| part(overview, width));
     let rest: [Section; 10] = [

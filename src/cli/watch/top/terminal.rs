@@ -23,7 +23,7 @@ const KEY_WAIT: Duration = Duration::from_millis(100);
 const FRAME_MS: u64 = 1000;
 
 /// Shows the server until the user quits or a signal arrives.
-pub fn show(target: &ServerTarget, first: Overview) -> io::Result<()> {
+pub(crate) fn show(target: &ServerTarget, first: Overview) -> io::Result<()> {
     let stop_signal = signals::watch()?;
     // `try_init` also installs a panic hook that restores the terminal.
     let shown = ratatui::try_init().and_then(|mut terminal| run(&mut terminal, target, first, &stop_signal));

@@ -6,10 +6,10 @@ use larder_store::db::{Db, Found};
 use larder_store::value::digest::{of_bytes, of_value};
 
 /// A digest, of which 160 bits are shown.
-pub type ValueDigest = [u64; 3];
+pub(crate) type ValueDigest = [u64; 3];
 
 /// Returns the digest of an entry: database number, name, value, and whether it expires.
-pub fn of_entry(db: &Db, found: Found, number: usize, name: &[u8], now_ms: u64) -> ValueDigest {
+pub(crate) fn of_entry(db: &Db, found: Found, number: usize, name: &[u8], now_ms: u64) -> ValueDigest {
     let flags = [number as u8, u8::from(db.expires_at_ms(found).is_some())];
     [1, 2, 3].map(|seed| {
         let value = of_value(db.value(found), seed, now_ms);
@@ -18,12 +18,12 @@ pub fn of_entry(db: &Db, found: Found, number: usize, name: &[u8], now_ms: u64) 
 }
 
 /// Formats a digest as 40 hexadecimal digits.
-pub fn hex(digest: ValueDigest) -> String {
+pub(crate) fn hex(digest: ValueDigest) -> String {
     format!("{:016x}{:016x}{:08x}", digest[0], digest[1], digest[2] as u32)
 }
 
 /// Combines two digests, independently of their order.
-pub fn add(sum: &mut ValueDigest, digest: ValueDigest) {
+pub(crate) fn add(sum: &mut ValueDigest, digest: ValueDigest) {
     for (sum, part) in sum.iter_mut().zip(digest) {
         *sum ^= part;
     }

@@ -31,7 +31,7 @@ use larder_store::key::Key;
 use larder_store::value::ValueRef;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("debug", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("debug", SUBCOMMANDS)
     .flags(FLAGS)
     .group(CommandGroup::Server)
     .since("1.0.0")

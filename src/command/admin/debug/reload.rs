@@ -12,7 +12,7 @@ use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, Dialect};
 
 /// Reloads the values of all databases and returns the first error at the end.
-pub fn reload(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+pub(crate) fn reload(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
     let now_ms = cx.now_ms;
     let thresholds = cx.thresholds();

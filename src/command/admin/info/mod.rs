@@ -22,7 +22,7 @@ use larder_resp::shape::Shape;
 use larder_store::memory::stats::RemovalStats;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("info", info)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("info", info)
     .arity(-1)
     .flags(LOADING | STALE)
     .categories(category::DANGEROUS)

@@ -3,5 +3,5 @@
 //! - [`save`]: SAVE, BGSAVE, LASTSAVE and UPGRADE
 //! - [`replication`]: REPLICAOF, ROLE, and SYNC, PSYNC and REPLCONF for a Redis that replicates this server
 
-pub mod replication;
-pub mod save;
+pub(crate) mod replication;
+pub(crate) mod save;

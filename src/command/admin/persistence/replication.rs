@@ -26,7 +26,7 @@ const RECEIVERS_MAX: usize = 4;
 const UNLOADED_PAUSE_MS: u64 = 10_000;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     replica_of("replicaof", "5.0.0").finish(),
     replica_of("slaveof", "1.0.0").deprecated("5.0.0", "`REPLICAOF`").finish(),
     Spec::new("role", role)
@@ -96,7 +96,7 @@ const fn synchronize(name: &'static str, since: &'static str) -> SpecBuilder {
 }
 
 /// A replica of this server, as ROLE and INFO show it.
-pub struct ReplicaLine {
+pub(crate) struct ReplicaLine {
     pub host: String,
     pub port: u16,
     pub is_online: bool,
@@ -105,7 +105,7 @@ pub struct ReplicaLine {
 }
 
 /// The replicas of this server, and the bytes of changes that were sent to a Redis among them.
-pub fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
+pub(crate) fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
     if cx.session.serves_gateway() {
         // Its clients would read from the replicas, which have only some of the keys.
         return (Vec::new(), 0);

@@ -11,7 +11,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("save", save)
         .arity(1)
         .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
@@ -56,11 +56,11 @@ pub const COMMANDS: &[Spec] = &[
 ];
 
 /// The error of a command that needs `dir`.
-pub const NO_DIR: Error =
+pub(crate) const NO_DIR: Error =
     Error::Fixed("ERR there is no directory for snapshots: start the server with --dir");
 
 /// Unix time of the last successful snapshot, or of the start.
-pub fn last_save_seconds(hub: &Hub) -> u64 {
+pub(crate) fn last_save_seconds(hub: &Hub) -> u64 {
     hub.persistence.status().save.succeeded_ms.max(hub.process.started_ms) / 1000
 }
 

@@ -49,7 +49,6 @@ pub struct Arg {
     pub summary: &'static str,
     /// Version that added the argument, if later than the command's.
     pub since: &'static str,
-    pub deprecated_since: &'static str,
     pub optional: bool,
     pub multiple: bool,
     /// The token repeats with each value.
@@ -68,7 +67,6 @@ impl Arg {
             token: "",
             summary: "",
             since: "",
-            deprecated_since: "",
             optional: false,
             multiple: false,
             multiple_token: false,
@@ -87,7 +85,7 @@ impl Arg {
     }
 
     /// Accepts a floating-point number.
-    pub const fn double(name: &'static str) -> Self {
+    pub(crate) const fn double(name: &'static str) -> Self {
         Self::new(name, ArgType::Double)
     }
 
@@ -99,12 +97,12 @@ impl Arg {
     }
 
     /// Accepts a glob pattern.
-    pub const fn pattern(name: &'static str) -> Self {
+    pub(crate) const fn pattern(name: &'static str) -> Self {
         Self::new(name, ArgType::Pattern)
     }
 
     /// Accepts a Unix timestamp.
-    pub const fn unix_time(name: &'static str) -> Self {
+    pub(crate) const fn unix_time(name: &'static str) -> Self {
         Self::new(name, ArgType::UnixTime)
     }
 
@@ -114,7 +112,7 @@ impl Arg {
     }
 
     /// Accepts exactly one of `args`.
-    pub const fn one_of(name: &'static str, args: &'static [Arg]) -> Self {
+    pub(crate) const fn one_of(name: &'static str, args: &'static [Arg]) -> Self {
         let mut arg = Self::new(name, ArgType::OneOf);
         arg.args = args;
         arg
@@ -151,33 +149,27 @@ impl Arg {
         self
     }
 
-    /// Sets the version that deprecated the argument.
-    pub const fn deprecated_since(mut self, version: &'static str) -> Self {
-        self.deprecated_since = version;
-        self
-    }
-
     /// Allows requests without the argument.
-    pub const fn optional(mut self) -> Self {
+    pub(crate) const fn optional(mut self) -> Self {
         self.optional = true;
         self
     }
 
     /// Allows repeated values, as `multiple` in COMMAND DOCS.
-    pub const fn multiple(mut self) -> Self {
+    pub(crate) const fn multiple(mut self) -> Self {
         self.multiple = true;
         self
     }
 
     /// Allows several values, each after its token.
-    pub const fn multiple_token(mut self) -> Self {
+    pub(crate) const fn multiple_token(mut self) -> Self {
         self.multiple = true;
         self.multiple_token = true;
         self
     }
 
     /// Returns the text for syntax lines.
-    pub const fn display_text(&self) -> &'static str {
+    pub(crate) const fn display_text(&self) -> &'static str {
         if self.display.is_empty() { self.name } else { self.display }
     }
 

@@ -98,26 +98,26 @@ impl SpecBuilder {
 
     /// Sets a function that finds all keys of a request, in place of the key specs. A single plain key spec
     /// still determines [`Spec::single_key`].
-    pub const fn key_finder(mut self, finder: KeyFinder) -> Self {
+    pub(crate) const fn key_finder(mut self, finder: KeyFinder) -> Self {
         self.spec.key_finder = Some(finder);
         self
     }
 
     /// Adds ACL categories to those that flags and group imply.
-    pub const fn categories(mut self, categories: Categories) -> Self {
+    pub(crate) const fn categories(mut self, categories: Categories) -> Self {
         self.spec.categories = categories;
         self
     }
 
     /// Sets the ACL categories in place of the group's. Those that the flags imply are still added.
-    pub const fn categories_exactly(mut self, categories: Categories) -> Self {
+    pub(crate) const fn categories_exactly(mut self, categories: Categories) -> Self {
         self.spec.categories = categories;
         self.exact_categories = true;
         self
     }
 
     /// Sets hints for clients, such as `request_policy:all_shards` or `nondeterministic_output`.
-    pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
+    pub(crate) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.spec.tips = tips;
         self
     }
@@ -153,7 +153,7 @@ impl SpecBuilder {
     }
 
     /// Marks the command as deprecated since `version`. `replaced_by` names the replacement in Markdown.
-    pub const fn deprecated(mut self, version: &'static str, replaced_by: &'static str) -> Self {
+    pub(crate) const fn deprecated(mut self, version: &'static str, replaced_by: &'static str) -> Self {
         self.spec.deprecated_since = version;
         self.spec.replaced_by = replaced_by;
         self
@@ -184,7 +184,7 @@ impl SpecBuilder {
     }
 
     /// Sets the treatment after MULTI. Required in the group of transactions; others are queued by default.
-    pub const fn multi(mut self, rule: MultiRule) -> Self {
+    pub(crate) const fn multi(mut self, rule: MultiRule) -> Self {
         self.multi = Some(rule);
         self
     }
@@ -199,7 +199,7 @@ impl SpecBuilder {
     }
 
     /// Sets whether the reply waits for the replicas. By default that of a write does.
-    pub const fn acks(mut self, rule: AckRule) -> Self {
+    pub(crate) const fn acks(mut self, rule: AckRule) -> Self {
         self.spec.acks = rule;
         self
     }
@@ -217,32 +217,32 @@ impl SpecBuilder {
     }
 
     /// Sets a function that finds secret arguments. Required if an argument is named `password`.
-    pub const fn secret_args(mut self, finder: SecretFinder) -> Self {
+    pub(crate) const fn secret_args(mut self, finder: SecretFinder) -> Self {
         self.spec.secret_args = Some(finder);
         self
     }
 
     /// Sets a function that tells whether a request accesses keys that are not among its arguments. Required
     /// with an [unknown](KeySpec::unknown) key spec.
-    pub const fn hidden_keys(mut self, finder: fn(Args<'_>) -> bool) -> Self {
+    pub(crate) const fn hidden_keys(mut self, finder: fn(Args<'_>) -> bool) -> Self {
         self.spec.hidden_keys = Some(finder);
         self
     }
 
     /// For a command that changes keys which it does not name, see [`Spec::written_prefix`].
-    pub const fn written_prefix(mut self, finder: super::rules::PrefixFinder) -> Self {
+    pub(crate) const fn written_prefix(mut self, finder: super::rules::PrefixFinder) -> Self {
         self.spec.written_prefix = Some(finder);
         self
     }
 
     /// Names the arguments that need a permission for channels.
-    pub const fn channels(mut self, channels: super::rules::ChannelArgs) -> Self {
+    pub(crate) const fn channels(mut self, channels: super::rules::ChannelArgs) -> Self {
         self.spec.channels = Some(channels);
         self
     }
 
     /// Allows RESP2 clients to send the command while they are subscribed.
-    pub const fn for_subscribers(mut self) -> Self {
+    pub(crate) const fn for_subscribers(mut self) -> Self {
         self.spec.for_subscribers = true;
         self
     }
@@ -260,13 +260,13 @@ impl SpecBuilder {
     }
 
     /// Allows an administrative command before a cluster node has its first lease.
-    pub const fn runs_while_joining(mut self) -> Self {
+    pub(crate) const fn runs_while_joining(mut self) -> Self {
         self.spec.runs_while_joining = true;
         self
     }
 
     /// Sets [`Spec::shares_locks`].
-    pub const fn shares_locks(mut self) -> Self {
+    pub(crate) const fn shares_locks(mut self) -> Self {
         self.spec.shares_locks = true;
         self
     }
@@ -279,26 +279,26 @@ impl SpecBuilder {
     }
 
     /// Sets the function that estimates the memory of a short request with a large result.
-    pub const fn expansion(mut self, estimate: fn(Args<'_>) -> usize) -> Self {
+    pub(crate) const fn expansion(mut self, estimate: fn(Args<'_>) -> usize) -> Self {
         self.spec.expansion = Some(estimate);
         self
     }
 
     /// Says that the command works on all keys of the session's database. In a cluster, it then runs at the owner of a
     /// database from 1 to 15.
-    pub const fn whole_database(mut self) -> Self {
+    pub(crate) const fn whole_database(mut self) -> Self {
         self.spec.whole_database = true;
         self
     }
 
     /// Says that the command concerns one node, and may run at that of a transaction's database.
-    pub const fn follows_database(mut self) -> Self {
+    pub(crate) const fn follows_database(mut self) -> Self {
         self.spec.follows_database = true;
         self
     }
 
     /// Extends the effect of CLIENT CACHING beyond this container's subcommands.
-    pub const fn keeps_caching(mut self) -> Self {
+    pub(crate) const fn keeps_caching(mut self) -> Self {
         self.spec.keeps_caching = true;
         self
     }

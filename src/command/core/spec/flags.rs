@@ -22,27 +22,27 @@ pub const LOADING: Flags = 1 << 7;
 /// Allowed on a node whose data may be stale.
 pub const STALE: Flags = 1 << 8;
 /// Omitted by MONITOR.
-pub const SKIP_MONITOR: Flags = 1 << 9;
+pub(crate) const SKIP_MONITOR: Flags = 1 << 9;
 /// Omitted by SLOWLOG.
-pub const SKIP_SLOWLOG: Flags = 1 << 10;
+pub(crate) const SKIP_SLOWLOG: Flags = 1 << 10;
 /// Served during a slot's import without ASKING.
 pub const ASKING: Flags = 1 << 11;
 /// Constant or logarithmic time.
 pub const FAST: Flags = 1 << 12;
 /// Allowed before authentication.
-pub const NO_AUTH: Flags = 1 << 13;
+pub(crate) const NO_AUTH: Flags = 1 << 13;
 /// Publishes without writing, so CLIENT PAUSE WRITE holds it back. As in Redis, COMMAND does not print it.
-pub const MAY_REPLICATE: Flags = 1 << 14;
+pub(crate) const MAY_REPLICATE: Flags = 1 << 14;
 /// Keys are optional.
 pub const NO_MANDATORY_KEYS: Flags = 1 << 15;
 /// Rejected while a replica loads data in the background.
-pub const NO_ASYNC_LOADING: Flags = 1 << 16;
+pub(crate) const NO_ASYNC_LOADING: Flags = 1 << 16;
 /// Not allowed in MULTI.
-pub const NO_MULTI: Flags = 1 << 17;
+pub(crate) const NO_MULTI: Flags = 1 << 17;
 /// First, last and step do not find all keys. Derived by [`finish`](super::SpecBuilder::finish).
 pub const MOVABLEKEYS: Flags = 1 << 18;
 /// Allowed while a script exceeds its time limit.
-pub const ALLOW_BUSY: Flags = 1 << 19;
+pub(crate) const ALLOW_BUSY: Flags = 1 << 19;
 
 /// Printed names of the flags, in the order of COMMAND.
 pub const FLAG_NAMES: &[(Flags, &str)] = &[

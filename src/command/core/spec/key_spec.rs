@@ -10,19 +10,19 @@ pub const RW: KeyFlags = 1 << 1;
 /// Overwrites the value without reading it.
 pub const OW: KeyFlags = 1 << 2;
 /// Deletes the key.
-pub const RM: KeyFlags = 1 << 3;
+pub(crate) const RM: KeyFlags = 1 << 3;
 /// Returns, copies or uses the user's data in the value.
-pub const ACCESS: KeyFlags = 1 << 4;
+pub(crate) const ACCESS: KeyFlags = 1 << 4;
 /// Changes data in the value.
 pub const UPDATE: KeyFlags = 1 << 5;
 /// Adds data without changing what exists.
-pub const INSERT: KeyFlags = 1 << 6;
+pub(crate) const INSERT: KeyFlags = 1 << 6;
 /// Deletes content of the value explicitly; `RM` deletes the key.
 pub const DELETE: KeyFlags = 1 << 7;
 /// Only chooses the slot, such as a shard channel.
 pub const NOT_KEY: KeyFlags = 1 << 8;
 /// The spec may miss some keys.
-pub const INCOMPLETE: KeyFlags = 1 << 9;
+pub(crate) const INCOMPLETE: KeyFlags = 1 << 9;
 /// The flags depend on other arguments. The key finder reports the actual ones.
 pub const VARIABLE_FLAGS: KeyFlags = 1 << 10;
 
@@ -115,7 +115,7 @@ impl KeySpec {
     }
 
     /// Describes keys that no rule can find. Requires a key finder.
-    pub const fn unknown() -> Self {
+    pub(crate) const fn unknown() -> Self {
         Self::new(BeginSearch::Unknown)
     }
 
@@ -130,7 +130,7 @@ impl KeySpec {
     }
 
     /// Sets a counted list; see [`FindKeys::KeyNum`].
-    pub const fn find_key_num(mut self, key_num_index: i32, first_key: i32, step: i32) -> Self {
+    const fn find_key_num(mut self, key_num_index: i32, first_key: i32, step: i32) -> Self {
         self.find_keys = FindKeys::KeyNum { key_num_index, first_key, step };
         self
     }

@@ -274,7 +274,7 @@ impl Spec {
 
     /// Returns the position of a request's only key, or 0 if that takes more than a look at the spec.
     #[inline]
-    pub fn only_key(&self, args: Args<'_>) -> usize {
+    pub(crate) fn only_key(&self, args: Args<'_>) -> usize {
         match self.single_key {
             0 => usize::from(self.all_keys && args.len() == 2 && self.key_finder.is_none()),
             position => position,
@@ -282,17 +282,17 @@ impl Spec {
     }
 
     /// Returns the distance between keys in requests, or 1 if it varies.
-    pub const fn key_step(&self) -> usize {
+    pub(crate) const fn key_step(&self) -> usize {
         if self.legacy_keys.step > 1 { self.legacy_keys.step as usize } else { 1 }
     }
 
     /// Returns whether the command changes subscriptions.
-    pub const fn changes_subscriptions(&self) -> bool {
+    pub(crate) const fn changes_subscriptions(&self) -> bool {
         self.has(PUBSUB | NOSCRIPT)
     }
 
     /// Returns whether the command concerns all keys of one database, or of all.
-    pub const fn covers_database(&self) -> bool {
+    pub(crate) const fn covers_database(&self) -> bool {
         matches!(
             self.gateway,
             GatewayRule::AllSlots(_)
@@ -302,17 +302,17 @@ impl Spec {
     }
 
     /// Returns whether arguments can choose the slot: keys or shard channels.
-    pub const fn has_routing_args(&self) -> bool {
+    pub(crate) const fn has_routing_args(&self) -> bool {
         !self.key_specs.is_empty() || self.key_finder.is_some()
     }
 
     /// Returns whether the command stores data from other keys, as COPY and the STORE commands do.
-    pub fn copies_keys(&self) -> bool {
+    pub(crate) fn copies_keys(&self) -> bool {
         self.has(flags::DENYOOM) && self.key_specs.iter().any(|keys| keys.has(key_spec::RO))
     }
 
     /// Returns whether the command works on keys of the session's database, named or not. Every script does.
-    pub const fn uses_database(&self) -> bool {
+    pub(crate) const fn uses_database(&self) -> bool {
         self.whole_database || self.has_keys()
     }
 

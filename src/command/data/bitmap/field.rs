@@ -22,7 +22,7 @@ use larder_store::db::Found;
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("bitfield", bitfield)
         .arity(-2)
         .flags(WRITE | DENYOOM)

@@ -16,10 +16,10 @@ use larder_resp::error::Error;
 use larder_store::db::{Db, Found};
 use larder_store::key::Key;
 
-pub mod bit;
-pub mod count;
-pub mod field;
-pub mod op;
+pub(crate) mod bit;
+pub(crate) mod count;
+pub(crate) mod field;
+pub(crate) mod op;
 
 /// Parses a bit offset. With a field width in `bits`, `#` before the number counts in fields.
 ///

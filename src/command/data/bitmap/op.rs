@@ -19,7 +19,7 @@ use larder_store::memory::arena::CELL_BYTES_MAX;
 use larder_store::value::Value;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("bitop", bitop)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("bitop", bitop)
     .arity(-4)
     .flags(WRITE | DENYOOM)
     .keys(&[KeySpec::at(2).flags(OW | UPDATE), KeySpec::range(3, -1, 1).flags(RO | ACCESS)])

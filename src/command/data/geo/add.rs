@@ -17,7 +17,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::zset::AddOptions;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("geoadd", geoadd)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("geoadd", geoadd)
     .arity(-5)
     .flags(WRITE | DENYOOM)
     .keys(&[KEY.flags(RW | UPDATE)])

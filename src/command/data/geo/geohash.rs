@@ -7,11 +7,11 @@
 use std::f64::consts::PI;
 
 /// Largest longitude that can be hashed, in degrees.
-pub const LONGITUDE_MAX: f64 = 180.0;
+const LONGITUDE_MAX: f64 = 180.0;
 /// Largest latitude that can be hashed, in degrees.
-pub const LATITUDE_MAX: f64 = 85.05112878;
+const LATITUDE_MAX: f64 = 85.05112878;
 /// Halvings of each range in a full hash.
-pub const STEPS_MAX: u8 = 26;
+pub(crate) const STEPS_MAX: u8 = 26;
 /// Radius of the earth in metres, as Redis has it.
 const EARTH_RADIUS: f64 = 6372797.560856;
 /// Half of the equator's length in metres in Web Mercator.
@@ -26,14 +26,14 @@ const TEXT_DIGITS: usize = 11;
 
 /// A position in degrees, positive to the east and to the north.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct GeoPoint {
+pub(crate) struct GeoPoint {
     pub longitude: f64,
     pub latitude: f64,
 }
 
 /// A grid cell: the leading `2 * step` bits of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GeoCell {
+pub(crate) struct GeoCell {
     bits: u64,
     step: u8,
 }
@@ -47,7 +47,7 @@ struct GeoArea {
 
 /// A search area around a point, in metres.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum GeoShape {
+pub(crate) enum GeoShape {
     Circle {
         radius: f64,
     },
@@ -73,7 +73,7 @@ fn latitude_distance(from: f64, to: f64) -> f64 {
 }
 
 /// Great-circle distance in metres (haversine).
-pub fn distance(from: GeoPoint, to: GeoPoint) -> f64 {
+pub(crate) fn distance(from: GeoPoint, to: GeoPoint) -> f64 {
     let v = ((radians(to.longitude) - radians(from.longitude)) / 2.0).sin();
     let from_latitude = radians(from.latitude);
     let to_latitude = radians(to.latitude);
@@ -121,17 +121,17 @@ fn cell_of(point: GeoPoint, latitude_max: f64, step: u8) -> GeoCell {
 }
 
 /// Whether a position lies within the ranges that can be hashed.
-pub fn is_valid(point: GeoPoint) -> bool {
+pub(crate) fn is_valid(point: GeoPoint) -> bool {
     point.longitude.abs() <= LONGITUDE_MAX && point.latitude.abs() <= LATITUDE_MAX
 }
 
 /// The full 52-bit hash of a valid position.
-pub fn hash(point: GeoPoint) -> u64 {
+pub(crate) fn hash(point: GeoPoint) -> u64 {
     cell_of(point, LATITUDE_MAX, STEPS_MAX).bits
 }
 
 /// The centre of the cell that a full hash names.
-pub fn cell_center(hash: u64) -> GeoPoint {
+pub(crate) fn cell_center(hash: u64) -> GeoPoint {
     let area = GeoCell { bits: hash, step: STEPS_MAX }.area();
     let middle = |(min, max): (f64, f64), limit: f64| ((min + max) / 2.0).clamp(-limit, limit);
     GeoPoint {
@@ -141,7 +141,7 @@ pub fn cell_center(hash: u64) -> GeoPoint {
 }
 
 /// The standard 11-character geohash string. The last character is always `0`, as in Redis: 52 bits end before it.
-pub fn geohash_text(point: GeoPoint) -> [u8; TEXT_DIGITS] {
+pub(crate) fn geohash_text(point: GeoPoint) -> [u8; TEXT_DIGITS] {
     const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = cell_of(point, STANDARD_LATITUDE_MAX, STEPS_MAX).bits;
     let mut text = [b'0'; TEXT_DIGITS];
@@ -180,7 +180,7 @@ impl GeoCell {
     }
 
     /// The range of full hashes in this cell: first hash, and the first hash beyond it.
-    pub fn hashes(self) -> (u64, u64) {
+    pub(crate) fn hashes(self) -> (u64, u64) {
         let shift = 2 * (STEPS_MAX - self.step);
         (self.bits << shift, (self.bits + 1) << shift)
     }
@@ -234,7 +234,7 @@ impl GeoShape {
     }
 
     /// The distance from the centre in metres; `None` if the place lies outside the shape.
-    pub fn distance_inside(self, center: GeoPoint, place: GeoPoint) -> Option<f64> {
+    pub(crate) fn distance_inside(self, center: GeoPoint, place: GeoPoint) -> Option<f64> {
         match self {
             Self::Circle { radius } => Some(distance(center, place)).filter(|distance| *distance <= radius),
             Self::Box { width, height } => {
@@ -252,7 +252,7 @@ impl GeoShape {
 
     /// The cells that cover the shape around a point, in the order in which Redis searches them: the centre cell
     /// first.
-    pub fn cells(self, center: GeoPoint) -> Vec<GeoCell> {
+    pub(crate) fn cells(self, center: GeoPoint) -> Vec<GeoCell> {
         let (west, south, east, north) = self.bounds(center);
         let mut step = precision_for(self.max_distance(), center.latitude);
         let mut cell = cell_of(center, LATITUDE_MAX, step);

@@ -13,10 +13,10 @@ use crate::data::zset::parse_number;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 
-pub mod add;
-pub mod geohash;
-pub mod read;
-pub mod search;
+pub(crate) mod add;
+pub(crate) mod geohash;
+pub(crate) mod read;
+pub(crate) mod search;
 
 const UNIT: Arg = Arg::one_of("unit", UNITS);
 const UNITS: &[Arg] =

@@ -14,7 +14,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("geodist", geodist)
         .arity(-4)
         .flags(READONLY)

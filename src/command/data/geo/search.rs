@@ -26,7 +26,7 @@ use larder_store::value::small_bytes::SmallBytes;
 use larder_store::value::zset::{ScoreBound, ScoreRange, SortedSet, SortedSetRef};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("geosearch", geosearch)
         .arity(-7)
         .flags(READONLY)

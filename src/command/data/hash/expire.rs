@@ -26,7 +26,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     setter(
         "hexpire",
         hexpire,

@@ -19,7 +19,7 @@ use larder_store::value::Thresholds;
 use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("hgetex", hgetex)
         .arity(-5)
         .flags(WRITE | FAST)

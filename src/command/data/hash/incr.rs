@@ -6,7 +6,7 @@ use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use larder_base::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
+use larder_base::num::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
 use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -16,7 +16,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("hincrby", hincrby)
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)

@@ -25,14 +25,14 @@ use larder_store::key::Key;
 use larder_store::value::ValueType;
 use larder_store::value::hash::Hash;
 
-pub mod expire;
-pub mod getex;
-pub mod incr;
+pub(crate) mod expire;
+pub(crate) mod getex;
+pub(crate) mod incr;
 mod options;
-pub mod random;
-pub mod read;
-pub mod ttl;
-pub mod write;
+pub(crate) mod random;
+pub(crate) mod read;
+pub(crate) mod ttl;
+pub(crate) mod write;
 
 /// The key of commands that return fields or values.
 const READ_KEY: &[KeySpec] = &[KEY.flags(RO | ACCESS)];

@@ -17,7 +17,7 @@ use larder_store::value::hash::Hash;
 use larder_store::value::listpack::Element;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("hrandfield", hrandfield)
         .arity(-2)
         .flags(READONLY)

@@ -12,7 +12,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("hget", hget)
         .arity(3)
         .flags(READONLY | FAST)

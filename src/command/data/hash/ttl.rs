@@ -12,7 +12,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     getter("httl", httl, "Returns the time to live of hash fields in seconds."),
     getter("hpttl", hpttl, "Returns the time to live of hash fields in milliseconds."),
     getter(

@@ -18,7 +18,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("hset", hset)
         .arity(-4)
         .flags(WRITE | DENYOOM | FAST)

@@ -20,7 +20,7 @@ use larder_store::value::list::ListEnd;
 use smallvec::SmallVec;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     row("blpop", blpop, "Pops the first element of the first non-empty list, blocking if all are empty."),
     row("brpop", brpop, "Pops the last element of the first non-empty list, blocking if all are empty."),
     Spec::new("blmpop", blmpop)

@@ -16,7 +16,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::list::{List, ListEnd};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("lset", lset)
         .arity(4)
         .flags(WRITE | DENYOOM)

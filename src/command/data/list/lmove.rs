@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 const ELEMENT_INLINE_BYTES: usize = 64;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("lmove", lmove)
         .arity(5)
         .flags(WRITE | DENYOOM)

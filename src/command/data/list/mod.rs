@@ -22,12 +22,12 @@ use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::list::{List, ListEnd, ListRef};
 
-pub mod blocking;
-pub mod edit;
-pub mod lmove;
-pub mod pop;
-pub mod push;
-pub mod read;
+pub(crate) mod blocking;
+pub(crate) mod edit;
+pub(crate) mod lmove;
+pub(crate) mod pop;
+pub(crate) mod push;
+pub(crate) mod read;
 
 /// The ends of a list, as arguments.
 const ENDS: &[Arg] = &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")];

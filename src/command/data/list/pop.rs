@@ -15,7 +15,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::list::ListEnd;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     row("lpop", lpop, "Removes and returns the first elements of a list."),
     row("rpop", rpop, "Removes and returns the last elements of a list."),
     Spec::new("lmpop", lmpop)

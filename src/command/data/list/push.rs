@@ -15,7 +15,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::list::{List, ListEnd};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     row(
         "lpush",
         lpush,

@@ -18,7 +18,7 @@ use larder_store::value::list::{List, ListRef};
 use larder_store::value::listpack::{Element, Needle};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("llen", llen)
         .arity(2)
         .flags(READONLY | FAST)

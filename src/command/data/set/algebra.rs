@@ -25,7 +25,7 @@ use larder_store::value::set::{Set, SetRef};
 use larder_store::value::{Collection, Thresholds, Typed};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     read_spec("sinter", sinter)
         .complexity(
             "O(N*M) where N is the number of members of the smallest set and M is the number of sets.",

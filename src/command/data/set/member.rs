@@ -16,7 +16,7 @@ use larder_store::value::ValueType;
 use larder_store::value::set::Set;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("sadd", sadd)
         .arity(-3)
         .flags(WRITE | DENYOOM | FAST)

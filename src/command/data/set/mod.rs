@@ -6,6 +6,6 @@
 //!
 //! Members are written from the store straight into the reply, without an allocation for each.
 
-pub mod algebra;
-pub mod member;
-pub mod random;
+pub(crate) mod algebra;
+pub(crate) mod member;
+pub(crate) mod random;

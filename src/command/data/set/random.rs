@@ -17,7 +17,7 @@ use larder_store::key::Key;
 use larder_store::value::set::Set;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("spop", spop)
         .arity(-2)
         .flags(WRITE | FAST)

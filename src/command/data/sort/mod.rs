@@ -29,7 +29,7 @@ mod pattern;
 mod run;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("sort", sort)
         .arity(-2)
         .flags(WRITE | DENYOOM)

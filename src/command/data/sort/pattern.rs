@@ -11,7 +11,7 @@ const INTEGER_TEXT_MAX: usize = 20;
 
 /// A borrowed text, or the text of an integer that the value stores in binary form.
 #[derive(Clone, Copy)]
-pub enum TextRef<'a> {
+pub(crate) enum TextRef<'a> {
     Bytes(&'a [u8]),
     /// The text and its length.
     Number([u8; INTEGER_TEXT_MAX], u8),
@@ -20,7 +20,7 @@ pub enum TextRef<'a> {
 impl TextRef<'_> {
     /// Returns the text as bytes.
     #[inline]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Number(text, len) => text.get(..usize::from(*len)).unwrap_or_default(),
@@ -45,7 +45,7 @@ impl<'a> From<Element<'a>> for TextRef<'a> {
 
 /// A pattern of BY or GET.
 #[derive(Clone, Copy)]
-pub enum SortPattern<'a> {
+pub(crate) enum SortPattern<'a> {
     /// `#`: the element itself.
     Itself,
     /// Without `*`: no value.
@@ -56,7 +56,7 @@ pub enum SortPattern<'a> {
 
 impl<'a> SortPattern<'a> {
     /// Parses a pattern. Every text is valid.
-    pub fn parse(text: &'a [u8]) -> Self {
+    pub(crate) fn parse(text: &'a [u8]) -> Self {
         if text == b"#" {
             return Self::Itself;
         }
@@ -75,13 +75,13 @@ impl<'a> SortPattern<'a> {
 
 /// Looks up the keys of patterns, and counts hits and misses.
 #[derive(Default)]
-pub struct Lookups {
+pub(crate) struct Lookups {
     name: Vec<u8>,
 }
 
 impl Lookups {
     /// Returns the text that a pattern refers to for an element.
-    pub fn find<'d>(
+    pub(crate) fn find<'d>(
         &mut self,
         data: &'d Data<'_>,
         pattern: SortPattern<'_>,
@@ -109,7 +109,7 @@ impl Lookups {
 }
 
 /// Returns the value of a key whose shard is locked.
-pub fn locked_value<'d>(data: &'d Data<'_>, key: &Key<'_>) -> Option<ValueRef<'d>> {
+pub(crate) fn locked_value<'d>(data: &'d Data<'_>, key: &Key<'_>) -> Option<ValueRef<'d>> {
     let db = data.existing_db(key)?;
     let found = db.peek_live(key, data.now_ms())?;
     Some(db.value(found))

@@ -48,7 +48,7 @@ impl SortItem<'_> {
 }
 
 /// Runs a parsed request.
-pub fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Result<(), Error> {
+pub(crate) fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Result<(), Error> {
     cx.data.get(key);
     let thresholds = cx.thresholds();
     let mut lookups = Lookups::default();

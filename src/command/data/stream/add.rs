@@ -22,7 +22,7 @@ const TRIMMED_DEFAULT: u64 = 10_000;
 const TRIMMED_MAX: u64 = 1_000_000;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("xadd", xadd)
         .arity(-5)
         .flags(WRITE | DENYOOM | FAST)

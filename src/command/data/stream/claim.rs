@@ -32,7 +32,7 @@ const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("xclaim", xclaim)
         .arity(-6)
         .flags(WRITE | FAST)

@@ -18,7 +18,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{self, Stream, StreamMeta};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("xgroup", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("xgroup", SUBCOMMANDS)
     .group(CommandGroup::Stream)
     .since("5.0.0")
     .complexity("Depends on the subcommand.")

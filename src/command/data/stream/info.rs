@@ -16,7 +16,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Direction, Nack, Stream, StreamId};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::container("xinfo", SUBCOMMANDS)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::container("xinfo", SUBCOMMANDS)
     .group(CommandGroup::Stream)
     .since("5.0.0")
     .complexity("Depends on the subcommand.")

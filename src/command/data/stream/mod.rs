@@ -29,14 +29,14 @@ use larder_store::value::stream::{
 };
 use std::borrow::Cow;
 
-pub mod add;
-pub mod claim;
-pub mod group;
-pub mod info;
-pub mod pending;
-pub mod range;
-pub mod read;
-pub mod remove;
+pub(crate) mod add;
+pub(crate) mod claim;
+pub(crate) mod group;
+pub(crate) mod info;
+pub(crate) mod pending;
+pub(crate) mod range;
+pub(crate) mod read;
+pub(crate) mod remove;
 
 type BoxedStream = Box<Stream>;
 

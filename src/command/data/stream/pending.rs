@@ -17,7 +17,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Nack, StreamId};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("xack", xack)
         .arity(-4)
         .flags(WRITE | FAST)

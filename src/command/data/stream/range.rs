@@ -14,7 +14,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::stream::Direction;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("xlen", xlen)
         .arity(2)
         .flags(READONLY | FAST)

@@ -31,7 +31,7 @@ use larder_store::value::stream::{
 use smallvec::SmallVec;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("xread", xread)
         .arity(-4)
         .flags(READONLY | BLOCKING)

@@ -16,7 +16,7 @@ use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{StreamEntries, StreamId};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("xdel", xdel)
         .arity(-3)
         .flags(WRITE | FAST)

@@ -18,7 +18,7 @@ use larder_store::key::Key;
 const DIGEST_DIGITS: usize = 16;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("delex", delex)
         .arity(-2)
         .flags(WRITE | FAST)

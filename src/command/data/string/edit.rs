@@ -21,7 +21,7 @@ use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("append", append)
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
@@ -110,7 +110,7 @@ fn check_length(cx: &mut Cx<'_>, before: usize, added: usize) -> Result<(), Erro
 /// # Errors
 /// `OOM`, or `WRONGTYPE` if another client has replaced the value in between.
 #[inline]
-pub fn make_room(
+pub(crate) fn make_room(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     found: Option<Found>,

@@ -10,7 +10,7 @@ use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::string::{find_string, store};
-use larder_base::long_double::{DecimalAddError, add_decimals};
+use larder_base::num::long_double::{DecimalAddError, add_decimals};
 use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -19,7 +19,7 @@ use larder_resp::shape::Shape;
 use larder_store::db::ExpiryUpdate;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("incr", incr)
         .arity(2)
         .flags(WRITE | DENYOOM | FAST)

@@ -11,7 +11,7 @@ use crate::data::access::KEY;
 use crate::data::expire::GETEX_EXPIRATION;
 use crate::data::string::set_options::{Expiration, parse_expires_at_ms};
 use crate::data::string::{find_string, store};
-use larder_base::long_double::{self, LongDouble, ParsedDecimal};
+use larder_base::num::long_double::{self, LongDouble, ParsedDecimal};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -22,7 +22,7 @@ use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("increx", increx)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("increx", increx)
     .arity(-2)
     .flags(WRITE | DENYOOM | FAST)
     .keys(&[KEY.flags(RW | ACCESS | UPDATE)])

@@ -24,7 +24,7 @@ use larder_store::db::Found;
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[Spec::new("lcs", lcs)
+pub(crate) const COMMANDS: &[Spec] = &[Spec::new("lcs", lcs)
     .arity(-3)
     .flags(READONLY)
     .keys(&[KeySpec::range(1, 1, 1).flags(RO | ACCESS)])

@@ -22,22 +22,26 @@ use larder_store::key::Key;
 use larder_store::memory::size_class::size_class;
 use larder_store::value::{Value, ValueType};
 
-pub mod compare;
-pub mod edit;
-pub mod incr;
-pub mod increx;
-pub mod lcs;
-pub mod multi;
-pub mod read;
-pub mod set;
-pub mod set_options;
+pub(crate) mod compare;
+pub(crate) mod edit;
+pub(crate) mod incr;
+pub(crate) mod increx;
+pub(crate) mod lcs;
+pub(crate) mod multi;
+pub(crate) mod read;
+pub(crate) mod set;
+pub(crate) mod set_options;
 
 /// Rejects an entry that is not a string.
 ///
 /// # Errors
 /// `WRONGTYPE` if the value has another type.
 #[inline(always)]
-pub fn require_string(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Result<Option<Found>, Error> {
+pub(crate) fn require_string(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    found: Option<Found>,
+) -> Result<Option<Found>, Error> {
     match found {
         Some(found) if cx.data.read_db(key).value_type(found) != ValueType::String => Err(Error::WrongType),
         found => Ok(found),

@@ -16,7 +16,7 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("mget", mget)
         .arity(-2)
         .flags(READONLY | FAST)
@@ -122,7 +122,7 @@ impl<'a> MsetexRequest<'a> {
     ///
     /// # Errors
     /// The number of keys or an option is invalid.
-    pub fn parse(args: Args<'a>) -> Result<Self, Error> {
+    pub(crate) fn parse(args: Args<'a>) -> Result<Self, Error> {
         let count = parse_i64(&args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
         let words = 2 * count.ok_or(Error::Fixed("ERR invalid numkeys value"))? as usize;
         let rest = args.from_index(2);
@@ -134,7 +134,7 @@ impl<'a> MsetexRequest<'a> {
     }
 
     /// Whether it has NX or XX, which concern all keys together.
-    pub fn has_condition(&self) -> bool {
+    pub(crate) fn has_condition(&self) -> bool {
         self.options.condition != SetCondition::Always
     }
 }

@@ -28,7 +28,7 @@ use larder_store::entry::Metadata;
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("set", set)
         .arity(-3)
         .flags(WRITE | DENYOOM)

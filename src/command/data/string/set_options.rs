@@ -246,7 +246,7 @@ fn parse_tags<'a>(words: &mut Options<'a>) -> Result<Args<'a>, Error> {
 ///
 /// # Errors
 /// One of them is empty or too long.
-pub fn check_tags(names: Args<'_>) -> Result<(), Error> {
+pub(crate) fn check_tags(names: Args<'_>) -> Result<(), Error> {
     if names.iter().any(|name| CacheTag::new(name).is_none()) {
         return Err(Error::err(format!("a tag must have between 1 and {TAG_BYTES_MAX} bytes")));
     }

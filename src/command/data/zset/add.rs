@@ -18,7 +18,7 @@ use larder_store::value::Thresholds;
 use larder_store::value::zset::{AddOptions, SortedSet, ZaddOutcome};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("zadd", zadd)
         .arity(-4)
         .flags(WRITE | DENYOOM | FAST)
@@ -134,7 +134,7 @@ fn check(options: AddOptions, pairs: usize) -> Result<(), Error> {
 
 /// The result of adding members.
 #[derive(Clone, Copy, Debug)]
-pub struct AddedMembers {
+pub(crate) struct AddedMembers {
     /// Number of new members.
     pub added: i64,
     /// Number of members with a changed score.
@@ -146,7 +146,7 @@ pub struct AddedMembers {
 ///
 /// # Errors
 /// `WRONGTYPE`, or the score that results from INCR is not a number.
-pub fn add_members<'a>(
+pub(crate) fn add_members<'a>(
     cx: &mut Cx<'_>,
     key: &[u8],
     members: impl Iterator<Item = (f64, &'a [u8])>,

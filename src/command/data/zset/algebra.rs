@@ -31,7 +31,7 @@ use larder_store::value::small_bytes::SmallBytes;
 use larder_store::value::zset::{SortedSetRef, sort};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("zunion", zunion)
         .arity(-3)
         .flags(READONLY)

@@ -16,7 +16,7 @@
 
 use crate::core::context::Cx;
 use crate::data::elements::write_element;
-use larder_base::long_double::{self, ParsedDecimal};
+use larder_base::num::long_double::{self, ParsedDecimal};
 use larder_base::num::{parse_f64, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
@@ -28,13 +28,13 @@ use larder_store::value::listpack::Element;
 use larder_store::value::small_bytes::SmallBytes;
 use larder_store::value::zset::{LexBound, LexRange, ScoreBound, ScoreRange, SortedSet, SortedSetIter};
 
-pub mod add;
-pub mod algebra;
-pub mod pop;
-pub mod random;
-pub mod range;
-pub mod read;
-pub mod remove;
+pub(crate) mod add;
+pub(crate) mod algebra;
+pub(crate) mod pop;
+pub(crate) mod random;
+pub(crate) mod range;
+pub(crate) mod read;
+pub(crate) mod remove;
 
 /// Parses a score or another floating-point number: the formats of [`parse_f64`], and hexadecimal ones as in C.
 pub(crate) fn parse_number(text: &[u8]) -> Option<f64> {

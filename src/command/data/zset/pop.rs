@@ -24,7 +24,7 @@ use larder_store::value::small_bytes::SmallBytes;
 use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("zpopmin", zpopmin)
         .arity(-2)
         .flags(WRITE | FAST)

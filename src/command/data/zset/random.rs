@@ -21,7 +21,7 @@ use larder_store::value::ValueType;
 use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("zrandmember", zrandmember)
         .arity(-2)
         .flags(READONLY)

@@ -19,7 +19,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::zset::{LexRange, ScoreRange, SortedSet, SortedSetRef};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("zrange", zrange)
         .arity(-4)
         .flags(READONLY)

@@ -13,7 +13,7 @@ use larder_resp::shape::Shape;
 use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("zcard", zcard)
         .arity(2)
         .flags(READONLY | FAST)

@@ -19,7 +19,7 @@ use larder_store::value::Thresholds;
 use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("zrem", zrem)
         .arity(-3)
         .flags(WRITE | FAST)

@@ -19,7 +19,12 @@ use larder_store::shard_set::ShardSet;
 
 /// Locks the shard of a command's only key, which is probably hot.
 #[inline(never)]
-pub fn lock_key<'a>(cx: &mut Cx<'a>, hot_keys: &HotKeys, bytes: &'a [u8], target: &'a mut PrefetchTarget) {
+pub(crate) fn lock_key<'a>(
+    cx: &mut Cx<'a>,
+    hot_keys: &HotKeys,
+    bytes: &'a [u8],
+    target: &'a mut PrefetchTarget,
+) {
     if may_share(cx) {
         let guard = cx.data.keyspace.lock_shared(target.shard());
         if let Some(found) = find_unchanged(cx, hot_keys, &guard, &target.key(bytes)) {
@@ -33,7 +38,7 @@ pub fn lock_key<'a>(cx: &mut Cx<'a>, hot_keys: &HotKeys, bytes: &'a [u8], target
 /// Locks the shards of a command's `keys`, which `targets` describe, if some of them are hot. Shards with only hot keys
 /// get a shared lock. Returns false if the caller must lock all shards exclusively instead.
 #[inline(never)]
-pub fn lock_keys<'k>(
+pub(crate) fn lock_keys<'k>(
     cx: &mut Cx<'_>,
     hot_keys: &HotKeys,
     targets: &[PrefetchTarget],

@@ -6,7 +6,7 @@
 //!
 //! The locks are exclusive, except for [`hot_reads`].
 
-pub mod hot_reads;
+pub(crate) mod hot_reads;
 
 use crate::core::context::Cx;
 use crate::core::data::Data;
@@ -34,7 +34,7 @@ use larder_store::shard_set::ShardSet;
 /// A migration takes a slot only while it holds the shard's lock, so commands with shard channels lock their
 /// shards too. In a database from 1 to 15, so do scripts and commands without keys.
 #[inline(always)]
-pub fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a>) {
+pub(crate) fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a>) {
     let spec = cx.command.spec;
     let only_key = spec.only_key(*args);
     let Some(bytes) = args.get(only_key).filter(|_| only_key != 0) else {
@@ -134,7 +134,12 @@ fn single_declared_key<'a>(command: &Command, args: Args<'a>) -> Option<&'a [u8]
 ///
 /// `keeps_locks` means that the caller keeps the locks across several commands. A command that visits shards
 /// one by one then needs all of them.
-pub fn needed_shards(data: &Data<'_>, command: &Command, args: Args<'_>, keeps_locks: bool) -> ShardSet {
+pub(crate) fn needed_shards(
+    data: &Data<'_>,
+    command: &Command,
+    args: Args<'_>,
+    keeps_locks: bool,
+) -> ShardSet {
     let spec = command.spec;
     if let Some(key) = args.get(spec.single_key).filter(|_| spec.single_key != 0) {
         return ShardSet::of(data.key(key).shard);
@@ -167,7 +172,7 @@ fn visited_shards(data: &Data<'_>, command: &Command) -> ShardSet {
 
 /// Unlocks the shards and then delivers keyspace events.
 #[inline(always)]
-pub fn unlock(cx: &mut Cx<'_>) {
+pub(crate) fn unlock(cx: &mut Cx<'_>) {
     let is_observed = cx.data.event_classes != 0 || cx.hub.clients.blocked.any() || cx.hub.tracking.any();
     if is_observed {
         let events = publish_changes(cx);
@@ -199,7 +204,7 @@ fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
 
 /// Unlocks the shards early, for a handler that has finished its reads and writes but has long work left. No
 /// effect within a transaction or script.
-pub fn release(cx: &mut Cx<'_>, args: Args<'_>) {
+pub(crate) fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.data.keeps_locks {
         record_effects(cx, cx.command, &args);
         unlock(cx);
@@ -209,7 +214,7 @@ pub fn release(cx: &mut Cx<'_>, args: Args<'_>) {
 /// Records the effects of a command while its shards are locked: keys read by a tracking client, and
 /// writes that replicas must acknowledge.
 #[inline]
-pub fn record_effects(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
+pub(crate) fn record_effects(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     remember_reads(cx, command, args);
     acks::record(cx, command, args);
 }
@@ -230,7 +235,7 @@ fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
 /// # Errors
 /// A redirect, or BUSY because of a script. Otherwise the command is marked for a retry.
 #[inline(always)]
-pub fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<(), Error> {
+pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<(), Error> {
     if cx.hub.keyspace.has_reservations() {
         check_script_reservation(cx)?;
     }
@@ -273,7 +278,7 @@ fn reject_or_retry(cx: &mut Cx<'_>, error: AdmitError) -> Error {
 ///
 /// # Errors
 /// As [`recheck_ownership`].
-pub fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
+pub(crate) fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
     let router = &cx.hub.cluster.router;
     match cx.slot {
         Some(slot)
@@ -328,7 +333,7 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
 /// # Errors
 /// As [`without_locks`], also if a long script has the turn.
 #[inline]
-pub fn take_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
+pub(crate) fn take_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
     let turn = match Turn::try_take(cx.hub) {
         Some(turn) => turn,
         None => wait_for_turn(cx)?,
@@ -356,7 +361,7 @@ fn wait_for_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
 
 /// Returns whether the command changes all keys of a cluster node.
 #[inline]
-pub fn changes_all_keys(cx: &Cx<'_>) -> bool {
+pub(crate) fn changes_all_keys(cx: &Cx<'_>) -> bool {
     cx.worker.is_cluster_member && cx.slot.is_none() && route::changes_all_keys(cx.command)
 }
 
@@ -367,7 +372,7 @@ pub fn changes_all_keys(cx: &Cx<'_>) -> bool {
 ///
 /// # Errors
 /// As [`recheck_ownership`]. The handler must have changed nothing, and must return the error.
-pub fn without_locks<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> Result<R, Error> {
+pub(crate) fn without_locks<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> Result<R, Error> {
     debug_assert!(!cx.data.keeps_locks, "a transaction or a script cannot be retried");
     let shards = cx.data.locked_shards();
     unlock(cx);
@@ -380,7 +385,7 @@ pub fn without_locks<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> Result<R, E
 
 /// Reserves the command's shards while `run` locks shards itself. No other command can access them and no
 /// migration takes their slots, so a transaction stays atomic.
-pub fn with_reservation<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> R {
+pub(crate) fn with_reservation<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> R {
     let shards = cx.data.locked_shards();
     if shards.is_empty() {
         return run();

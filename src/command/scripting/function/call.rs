@@ -15,7 +15,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_script::engine::RunInput;
 
-pub const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = &[
     row(
         "fcall",
         fcall,

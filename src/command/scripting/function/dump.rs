@@ -15,7 +15,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 
 /// FUNCTION DUMP. Never fails.
-pub fn dump(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+pub(crate) fn dump(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let all = cx.hub.scripting.functions.current();
     cx.reply.bulk(&function_dump::write(all.iter().map(|library| &library.source[..])));
     Ok(())
@@ -25,7 +25,7 @@ pub fn dump(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 ///
 /// # Errors
 /// The payload is invalid, a library fails to load, or a name exists already and the policy keeps it.
-pub fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let policy = match args.get(3) {
         _ if args.len() > 4 => return Err(Error::bad_subcommand("function", &args[1])),
         None => RestorePolicy::Append,

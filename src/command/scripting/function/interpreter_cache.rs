@@ -25,7 +25,7 @@ use larder_script::functions::library::{FunctionInterpreter, RegisteredFunction}
 use larder_script::host::{Host, ScriptAbort, ScriptLogLevel};
 
 /// A function that is loaded and ready to run.
-pub struct LoadedFunction {
+pub(crate) struct LoadedFunction {
     library: Arc<Library>,
     index: usize,
     /// The function's number in the [`FunctionInterpreter`].
@@ -34,13 +34,13 @@ pub struct LoadedFunction {
 
 impl LoadedFunction {
     /// The function's description.
-    pub fn function(&self) -> &Function {
+    pub(crate) fn function(&self) -> &Function {
         &self.library.functions[self.index]
     }
 }
 
 /// The error for an unknown function.
-pub const NOT_FOUND: Error = Error::Fixed("ERR Function not found");
+pub(crate) const NOT_FOUND: Error = Error::Fixed("ERR Function not found");
 
 /// A library in the interpreter.
 struct LoadedLibrary {
@@ -51,7 +51,7 @@ struct LoadedLibrary {
 
 /// A worker's interpreter for functions and its loaded libraries.
 #[derive(Default)]
-pub struct FunctionCache {
+pub(crate) struct FunctionCache {
     interpreter: Option<FunctionInterpreter>,
     /// The node's count of removals at the last look-up.
     removals: u64,
@@ -69,7 +69,7 @@ impl FunctionCache {
     ///
     /// # Errors
     /// The function is unknown, or its library fails to load.
-    pub fn find(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<Rc<LoadedFunction>, Error> {
+    pub(crate) fn find(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<Rc<LoadedFunction>, Error> {
         self.clear_if_tainted();
         self.unload_removed(cx.hub);
         if let Some(function) = self.called.get(name) {
@@ -138,7 +138,7 @@ impl FunctionCache {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn interpreter(&mut self, cx: &mut Cx<'_>) -> Result<&mut FunctionInterpreter, Error> {
+    pub(crate) fn interpreter(&mut self, cx: &mut Cx<'_>) -> Result<&mut FunctionInterpreter, Error> {
         let limit_bytes = cx.worker.config().lua_limit_bytes() as usize;
         if self.interpreter.is_none() {
             let version = cx.worker.config().redis_version;
@@ -154,7 +154,7 @@ impl FunctionCache {
     ///
     /// # Errors
     /// The header is invalid, or the code fails to compile or run.
-    pub fn describe(&mut self, cx: &mut Cx<'_>, source: &[u8]) -> Result<Library, Error> {
+    pub(crate) fn describe(&mut self, cx: &mut Cx<'_>, source: &[u8]) -> Result<Library, Error> {
         self.clear_if_tainted();
         let (name, registered) = self.load(cx, source)?;
         self.unload(registered.iter().map(|function| function.number));
@@ -184,7 +184,7 @@ impl FunctionCache {
     }
 
     /// Reports the interpreter's memory to the hub. Call after every run.
-    pub fn report_memory(&mut self, hub: &Hub) {
+    pub(crate) fn report_memory(&mut self, hub: &Hub) {
         let used_bytes = self.interpreter.as_mut().map_or(0, |interpreter| interpreter.engine().used_bytes());
         if let Some(change) = self.reported_memory.update(used_bytes) {
             hub.scripting.functions.add_interpreter_bytes(change);
@@ -192,7 +192,7 @@ impl FunctionCache {
     }
 
     /// Drops the interpreter and every loaded library.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.loaded.clear();
         self.called.clear();
         self.interpreter = None;

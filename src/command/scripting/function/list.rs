@@ -15,7 +15,7 @@ const ENGINE: &[u8] = b"LUA";
 ///
 /// # Errors
 /// An argument is unknown or repeated, or the pattern is too long.
-pub fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut pattern = None;
     let mut with_source = false;
     let mut rest = args.from_index(2).iter();
@@ -74,7 +74,7 @@ fn write_function(reply: &mut Reply, function: &Function) {
 }
 
 /// FUNCTION STATS. Never fails.
-pub fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+pub(crate) fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let libraries = cx.hub.scripting.functions.current();
     cx.reply.map(2);
     cx.reply.bulk(b"running_script");

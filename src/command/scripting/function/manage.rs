@@ -119,7 +119,7 @@ const fn row(name: &'static str, handler: Handler, arity: i32, flags: Flags) -> 
 
 /// The error for a library that was refused. FUNCTION LOAD quotes the library's name; FUNCTION RESTORE does
 /// not.
-pub fn conflict_error(conflict: LibraryError, quotes: bool) -> Error {
+pub(crate) fn conflict_error(conflict: LibraryError, quotes: bool) -> Error {
     match conflict {
         LibraryError::Library(name) if quotes => Error::err(format_args!("Library '{name}' already exists")),
         LibraryError::Library(name) => Error::err(format_args!("Library {name} already exists")),
@@ -132,7 +132,7 @@ pub fn conflict_error(conflict: LibraryError, quotes: bool) -> Error {
 
 /// Calls `run` with the worker's function cache, and reports the cache's memory afterwards. Functions cannot run
 /// functions, so the cache is always there to be taken out.
-pub fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut FunctionCache) -> T) -> T {
+pub(crate) fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut FunctionCache) -> T) -> T {
     let cache = cx.worker.function_cache.take().and_then(|cache| cache.downcast::<FunctionCache>().ok());
     let mut cache = cache.unwrap_or_default();
     let outcome = run(cx, &mut cache);

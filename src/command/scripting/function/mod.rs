@@ -10,9 +10,9 @@
 //! The node's libraries are shared by all workers (`hub::scripting::functions`). A worker loads them on first
 //! use.
 
-pub mod call;
-pub mod dump;
-pub mod interpreter_cache;
-pub mod list;
+pub(crate) mod call;
+pub(crate) mod dump;
+pub(crate) mod interpreter_cache;
+pub(crate) mod list;
 pub mod manage;
 pub mod shared;

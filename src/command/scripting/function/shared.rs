@@ -77,7 +77,7 @@ pub fn add(cx: &mut Cx<'_>, sources: &[Vec<u8>], policy: RestorePolicy, quotes: 
 ///
 /// # Errors
 /// There is no such library, or the cluster cannot change.
-pub fn delete(cx: &mut Cx<'_>, name: &[u8]) -> Result<bool, Error> {
+pub(crate) fn delete(cx: &mut Cx<'_>, name: &[u8]) -> Result<bool, Error> {
     let name = std::str::from_utf8(name).map_err(|_| LIBRARY_NOT_FOUND)?;
     let plan = |cx: &mut Cx<'_>| {
         // The table also has the libraries that this node cannot decode.

@@ -25,14 +25,14 @@ const UUID_GROUP_BYTES: [usize; 5] = [8, 4, 4, 4, 12];
 
 /// The shapes that differ only in one name, which [`shape_of`] cannot tell from a word: `user:*:banned` for
 /// `user:alice:banned`.
-pub struct Family {
+pub(crate) struct Family {
     pub text: Name,
     /// The name is only the end of a part, as in `locked_alice`.
     pub is_narrow: bool,
 }
 
 /// The families to which a shape may belong. Each keeps a word of it, because it would otherwise have unrelated keys.
-pub fn families_of(shape: &[u8]) -> Vec<Family> {
+pub(crate) fn families_of(shape: &[u8]) -> Vec<Family> {
     let has_word = |text: &[u8]| text.iter().any(u8::is_ascii_alphabetic);
     let mut families = Vec::new();
     let mut start = 0;
@@ -51,7 +51,7 @@ pub fn families_of(shape: &[u8]) -> Vec<Family> {
 }
 
 /// The shape of a key; see the module.
-pub fn shape_of(key: &[u8]) -> Name {
+pub(crate) fn shape_of(key: &[u8]) -> Name {
     let groups = key.split(|&byte| byte == b'-');
     if groups.clone().map(<[u8]>::len).eq(UUID_GROUP_BYTES) && groups.clone().all(is_hex) {
         return UUID_SHAPE.into();

@@ -9,7 +9,7 @@
 //! Bound: `BUCKETS` times `WAYS` entries, about 1 MB. A new entry replaces the least used one of its bucket and starts
 //! from nothing, so a flood of new shapes mostly replaces itself. The table is empty without GUARD.
 
-pub mod fold;
+pub(crate) mod fold;
 mod record;
 
 use std::collections::BTreeMap;

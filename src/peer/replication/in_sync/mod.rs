@@ -37,7 +37,7 @@ const PERIOD_MS: u64 = 100;
 const SETTLE_MS: u64 = 20;
 
 /// Keeps the in-sync members of this node's slots as the slot table wants them.
-pub async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut copies = node.ownership().subscribe_to_changes();
     let mut activity = node.streams().subscribe_to_activity();

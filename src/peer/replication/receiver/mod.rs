@@ -130,7 +130,7 @@ impl ReplicaReceiver {
 
     /// The most messages that a first copy has had since the last one was completed. It grows during the copy of a large
     /// slot, but not if that copy fails again and again.
-    pub fn copy_progress(&self) -> u64 {
+    pub(crate) fn copy_progress(&self) -> u64 {
         self.copy_progress.load(Ordering::Relaxed)
     }
 
@@ -189,7 +189,7 @@ impl ReplicaReceiver {
 
     /// Waits for the next [`RpcRequest::Applied`] for a primary that this node cannot reach, and encodes it. `None` if there
     /// is none soon.
-    pub async fn next_response(&self, from: NodeProcess) -> Option<Vec<u8>> {
+    pub(crate) async fn next_response(&self, from: NodeProcess) -> Option<Vec<u8>> {
         let primary = self.primary(from)?;
         timeout(Duration::from_millis(RESPONSE_WAIT_MS), primary.has_responded.notified()).await.ok()?;
         let (response, payload) = primary.response.lock().take()?;

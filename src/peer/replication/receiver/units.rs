@@ -65,7 +65,7 @@ pub(super) struct Applier {
 
 impl Applier {
     /// Applies units, and returns the outcome of each group when all have ended.
-    pub async fn apply(&self, threads: &NodeThreads, units: Vec<Unit>) -> Vec<Outcome> {
+    pub(crate) async fn apply(&self, threads: &NodeThreads, units: Vec<Unit>) -> Vec<Outcome> {
         let bytes: usize = units.iter().flat_map(|unit| &unit.chunks).map(Bytes::len).sum();
         let count = (bytes / BYTES_PER_GROUP_MIN).clamp(1, threads.count());
         let mut groups: Vec<Vec<Unit>> = (0..count).map(|_| Vec::new()).collect();

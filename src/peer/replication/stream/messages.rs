@@ -15,7 +15,7 @@ impl Stream {
     /// Appends the changes of the next message to `payload`. Returns false if there is nothing to send, or no credit.
     /// `sealed` has the next block of each shard. Slots leave the stream if blocks with their changes were
     /// dropped.
-    pub fn next_message(
+    pub(crate) fn next_message(
         &mut self,
         keyspace: &Keyspace,
         sealed: &[u64],

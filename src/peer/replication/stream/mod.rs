@@ -21,7 +21,7 @@ use larder_store::transfer::block::BlockReader;
 /// Approximate length of a message. Longer blocks are split.
 pub const MESSAGE_BYTES: usize = 256 * 1024;
 /// Time without messages after which an empty one is sent, so that each side notices if the other is gone.
-pub const KEEPALIVE_MS: u64 = 2_000;
+pub(crate) const KEEPALIVE_MS: u64 = 2_000;
 
 /// A stream, and the state that continues from one stream to the next.
 #[derive(Debug)]
@@ -167,7 +167,7 @@ impl Stream {
     }
 
     /// Drops the positions in shards without a slot of this stream, whose logs may end.
-    pub fn forget_unused_shards(&mut self, keyspace: &Keyspace) {
+    pub(crate) fn forget_unused_shards(&mut self, keyspace: &Keyspace) {
         let used = keyspace.shard_map().shards_of(self.slots.iter());
         for (shard, position) in self.shards.iter_mut().enumerate() {
             if !used.contains(shard) {
@@ -232,7 +232,7 @@ impl Stream {
     }
 
     /// Time since some block was sealed that the replica has not applied. It is as exact as the calls are frequent.
-    pub fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
+    pub(crate) fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady progress, but less
         // than the primary, shows a growing lag.
         if self.has_applied(&self.checkpoint.0) {
@@ -242,25 +242,25 @@ impl Stream {
     }
 
     /// Whether blocks of a shard wait for a first copy.
-    pub fn is_held(&self, shard: usize) -> bool {
+    pub(crate) fn is_held(&self, shard: usize) -> bool {
         self.shards[shard].held.is_some()
     }
 
     /// Records that a block repairs a key that the replica has lost.
-    pub fn note_repair(&mut self, shard: usize, block: u64) {
+    pub(crate) fn note_repair(&mut self, shard: usize, block: u64) {
         let position = &mut self.shards[shard];
         position.repaired_by = position.repaired_by.max(block);
     }
 
     /// The first block that the replica may still need from the log of a shard.
-    pub fn first_needed(&self, shard: usize) -> Option<u64> {
+    pub(crate) fn first_needed(&self, shard: usize) -> Option<u64> {
         let position = self.shards[shard];
         let next = (position.next != 0).then_some(position.applied + 1);
         next.into_iter().chain(position.held).min()
     }
 
     /// Whether the replica has applied these blocks, one for each shard.
-    pub fn has_applied(&self, blocks: &[u64]) -> bool {
+    pub(crate) fn has_applied(&self, blocks: &[u64]) -> bool {
         let is_applied = |(position, block): (&ShardPosition, &u64)| {
             position.next == 0 || position.applied >= (*block).max(position.repaired_by)
         };
@@ -268,7 +268,7 @@ impl Stream {
     }
 
     /// Whether there are changes that the replica has not applied. `sealed` has the next block of each shard.
-    pub fn is_behind(&self, sealed: &[u64]) -> bool {
+    pub(crate) fn is_behind(&self, sealed: &[u64]) -> bool {
         let is_unsent = |(position, end): (&ShardPosition, &u64)| {
             position.next != 0 && position.next < position.held.unwrap_or(*end).min(*end)
         };
@@ -276,18 +276,18 @@ impl Stream {
     }
 
     /// Whether the stream is open, and has all slots for which replies wait.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.is_open && self.lacking.is_empty()
     }
 
     /// Whether messages other than heartbeats await their response.
-    pub fn has_changes_in_flight(&self) -> bool {
+    pub(crate) fn has_changes_in_flight(&self) -> bool {
         self.in_flight_bytes > 0
     }
 
     /// Leaves out a pause of this node that has just ended, because it could not read the replica's responses.
     /// Without progress in between, a second pause counts: the replica may be dead, and this node slow.
-    pub fn excuse(&mut self, paused_ns: u64, now_ns: u64) {
+    pub(crate) fn excuse(&mut self, paused_ns: u64, now_ns: u64) {
         if !std::mem::replace(&mut self.is_excused, true) {
             let times = self.in_flight.iter_mut().map(|message| &mut message.sent_ns);
             for time in times.chain([&mut self.progress_ns, &mut self.checkpoint.1]) {
@@ -297,13 +297,13 @@ impl Stream {
     }
 
     /// The time at which the oldest message without a response was sent, on the monotonic clock.
-    pub fn awaits_response_since(&self) -> Option<u64> {
+    pub(crate) fn awaits_response_since(&self) -> Option<u64> {
         self.in_flight.front().map(|message| message.sent_ns)
     }
 
     /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have an old copy.
     /// Then no write in this shard counts as applied, until the slot no longer does.
-    pub fn set_counted(&mut self, counted: &SlotSet, shard_of: impl Fn(Slot) -> usize) {
+    pub(crate) fn set_counted(&mut self, counted: &SlotSet, shard_of: impl Fn(Slot) -> usize) {
         let lacking = counted.without(&self.slots).iter().map(shard_of).collect();
         if std::mem::replace(&mut self.lacking, lacking) != lacking {
             for shard in 0..self.shards.len() {
@@ -324,7 +324,7 @@ impl Stream {
     }
 
     /// The blocks that the replica has applied since the last call: shards and numbers.
-    pub fn take_applied(&mut self) -> Vec<(u8, u64)> {
+    pub(crate) fn take_applied(&mut self) -> Vec<(u8, u64)> {
         std::mem::take(&mut self.applied)
     }
 }

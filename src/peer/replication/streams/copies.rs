@@ -11,7 +11,7 @@ use larder_cluster::slot_set::SlotSet;
 
 impl ReplicaStreams {
     /// The lock that a first copy to a node holds.
-    pub fn copy_turn(&self, to: NodeId) -> Arc<AsyncMutex<()>> {
+    pub(crate) fn copy_turn(&self, to: NodeId) -> Arc<AsyncMutex<()>> {
         let turns = &mut self.state.lock().copy_turns;
         // A lock that no copy holds or awaits is dropped, so the map does not grow with each node that has ever been a
         // replica.
@@ -20,7 +20,7 @@ impl ReplicaStreams {
     }
 
     /// Records the begin of a first copy, and returns its number.
-    pub fn begin_copy(&self, to: NodeProcess) -> u64 {
+    pub(crate) fn begin_copy(&self, to: NodeProcess) -> u64 {
         let mut state = self.state.lock();
         let number = state.next_number();
         let earlier = state.copies.insert(to.id, number);
@@ -86,7 +86,7 @@ impl ReplicaStreams {
     }
 
     /// Records the end of a first copy. If it has not joined, the replica drops it when the next stream opens.
-    pub fn end_copy(&self, to: NodeProcess, has_joined: bool) {
+    pub(crate) fn end_copy(&self, to: NodeProcess, has_joined: bool) {
         let mut state = self.state.lock();
         state.copies.remove(&to.id);
         if has_joined {

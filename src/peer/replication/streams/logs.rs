@@ -135,7 +135,7 @@ impl ReplicaStreams {
     }
 
     /// For each shard of these slots, the block that has all changes until now; 0 for other shards.
-    pub fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
+    pub(crate) fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
         let keyspace = &self.hub.keyspace;
         let shards = keyspace.shard_map().shards_of(slots.iter());
         let mut positions = vec![0; keyspace.shards()];
@@ -147,7 +147,7 @@ impl ReplicaStreams {
 
     /// Sets the slots for which replies wait for replicas. Their changes are logged at least as long, because a
     /// reply waits for a position in the log.
-    pub fn set_awaited(&self, slots: SlotSet) {
+    pub(crate) fn set_awaited(&self, slots: SlotSet) {
         let mut state = self.state.lock();
         state.awaited = slots;
         self.end_unused_logs(&mut state);

@@ -17,7 +17,7 @@ const RESPONSE_TIMEOUT_MS: u64 = 1_000;
 
 impl ReplicaStreams {
     /// The signal that there may be changes to send. `None` once the stream has ended for good.
-    pub fn wake_signal(&self, to: NodeProcess) -> Option<Arc<Notify>> {
+    pub(crate) fn wake_signal(&self, to: NodeProcess) -> Option<Arc<Notify>> {
         let state = self.state.lock();
         let (_, wake) =
             state.streams.get(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
@@ -70,13 +70,13 @@ impl ReplicaStreams {
     }
 
     /// Number of the present stream to a replica; `None` while none is open.
-    pub fn open_stream(&self, to: NodeProcess) -> Option<u64> {
+    pub(crate) fn open_stream(&self, to: NodeProcess) -> Option<u64> {
         self.with_stream(to, |(stream, ..)| stream.is_open.then_some(stream.number))?
     }
 
     /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream without responses is
     /// closed instead.
-    pub fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
         let keyspace = &self.hub.keyspace;
         let mut state = self.state.lock();
         let now_ns = self.note_time(&mut state);
@@ -102,7 +102,7 @@ impl ReplicaStreams {
     }
 
     /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
-    pub fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest, payload: &[u8]) {
+    pub(crate) fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest, payload: &[u8]) {
         let RpcRequest::Applied {
             stream: number,
             messages,

@@ -213,7 +213,7 @@ impl ReplicaStreams {
     }
 
     /// Whether a node knows that it needs no copy of this node's slots.
-    pub fn is_idle(&self, to: NodeProcess) -> bool {
+    pub(crate) fn is_idle(&self, to: NodeProcess) -> bool {
         let is_idle =
             |stream: &Stream| stream.is_open && stream.slots.is_empty() && stream.counted.is_empty();
         let is_copying = self.state.lock().copies.contains_key(&to.id);
@@ -226,13 +226,13 @@ impl ReplicaStreams {
     }
 
     /// Slots for which replies wait for a replica.
-    pub fn counted_slots(&self, to: NodeProcess) -> SlotSet {
+    pub(crate) fn counted_slots(&self, to: NodeProcess) -> SlotSet {
         self.with_stream(to, |(stream, ..)| stream.counted.clone()).unwrap_or_default()
     }
 
     /// Sets the slots for which replies wait for a replica. Call it after each change of them, and of its
     /// copies.
-    pub fn set_counted(&self, to: NodeProcess, counted: &SlotSet) {
+    pub(crate) fn set_counted(&self, to: NodeProcess, counted: &SlotSet) {
         let shard_map = self.hub.keyspace.shard_map();
         self.with_stream(to, |(stream, _, wake)| {
             stream.set_counted(counted, |slot| shard_map.shard_of(slot));
@@ -265,7 +265,7 @@ impl ReplicaStreams {
 
     /// Whether a replica has made no progress for this long although there are changes, cannot be reached, or lags by
     /// `LAG_PER_STALL` times as long.
-    pub fn is_stalled(&self, to: NodeProcess, limit_ns: u64) -> bool {
+    pub(crate) fn is_stalled(&self, to: NodeProcess, limit_ns: u64) -> bool {
         let mut state = self.state.lock();
         let now_ns = self.note_time(&mut state);
         let is_stalled = self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
@@ -280,14 +280,14 @@ impl ReplicaStreams {
     }
 
     /// Age of the oldest change that a replica has not applied.
-    pub fn lag_ns(&self) -> u64 {
+    pub(crate) fn lag_ns(&self) -> u64 {
         let StreamsState { streams, sealed, .. } = &mut *self.state.lock();
         let now_ns = self.hub.clock.mono_ns();
         streams.values_mut().map(|(stream, _)| stream.lag_ns(sealed, now_ns)).max().unwrap_or(0)
     }
 
     /// Whether all replicas for which replies in these slots wait have the slots, and have applied these blocks.
-    pub fn counted_have_applied(&self, slots: &SlotSet, blocks: &[u64]) -> bool {
+    pub(crate) fn counted_have_applied(&self, slots: &SlotSet, blocks: &[u64]) -> bool {
         self.state.lock().streams.values().all(|(stream, _)| {
             let counted = stream.counted.intersection(slots);
             counted.is_empty()
@@ -296,7 +296,7 @@ impl ReplicaStreams {
     }
 
     /// Whether a replica has applied these blocks, one for each shard.
-    pub fn has_applied(&self, to: NodeProcess, blocks: &[u64]) -> bool {
+    pub(crate) fn has_applied(&self, to: NodeProcess, blocks: &[u64]) -> bool {
         self.with_stream(to, |(stream, ..)| stream.is_open && stream.has_applied(blocks)).unwrap_or(false)
     }
 }

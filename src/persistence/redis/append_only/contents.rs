@@ -29,7 +29,7 @@ const SEED: u64 = 1;
 ///
 /// # Errors
 /// A file is unreadable or damaged, or has a command that fails here.
-pub fn digest(hub: &Arc<Hub>, paths: &[PathBuf]) -> anyhow::Result<u64> {
+pub(crate) fn digest(hub: &Arc<Hub>, paths: &[PathBuf]) -> anyhow::Result<u64> {
     for path in paths {
         apply(hub, path).with_context(|| path.display().to_string())?;
     }

@@ -15,7 +15,7 @@ const SLOT_COMMANDS: [&str; 3] = ["trimslots", "sflush", "cluster"];
 
 /// The effect of a command.
 #[derive(Debug)]
-pub enum Effect<'a> {
+pub(crate) enum Effect<'a> {
     /// It changes some of these keys, and may read the others. There is at least one.
     Keys(Vec<&'a [u8]>),
     /// FLUSHDB, FLUSHALL or SWAPDB.
@@ -30,12 +30,12 @@ pub enum Effect<'a> {
     Unknown,
 }
 
-pub fn is_among(names: &[&str], args: Args<'_>) -> bool {
+pub(crate) fn is_among(names: &[&str], args: Args<'_>) -> bool {
     names.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// The name of a command for a message.
-pub fn name_of(args: Args<'_>) -> String {
+pub(crate) fn name_of(args: Args<'_>) -> String {
     const NAME_MAX_BYTES: usize = 32;
     args[0][..args[0].len().min(NAME_MAX_BYTES)].to_ascii_uppercase().escape_ascii().to_string()
 }
@@ -44,7 +44,7 @@ fn spec_of(args: Args<'_>) -> Option<&'static Spec> {
     families::table().resolve(args).ok().map(|command| command.spec)
 }
 
-pub fn effect_of(args: Args<'_>) -> Effect<'_> {
+pub(crate) fn effect_of(args: Args<'_>) -> Effect<'_> {
     // MIGRATE would make the target connect to any address. Redis sends DEL in its place.
     if is_among(&SLOT_COMMANDS, args) || is_among(&["migrate"], args) {
         return Effect::Refused;
@@ -76,12 +76,12 @@ pub fn effect_of(args: Args<'_>) -> Effect<'_> {
 }
 
 /// Whether the command reads keys that it does not name, as SORT with a pattern does.
-pub fn has_hidden_keys(args: Args<'_>) -> bool {
+pub(crate) fn has_hidden_keys(args: Args<'_>) -> bool {
     spec_of(args).and_then(|spec| spec.hidden_keys).is_some_and(|has_hidden_keys| has_hidden_keys(args))
 }
 
 /// The database to which MOVE or COPY writes a key, if the command names one.
-pub fn destination_db(args: Args<'_>) -> Option<u64> {
+pub(crate) fn destination_db(args: Args<'_>) -> Option<u64> {
     let at = if is_among(&["move"], args) {
         2
     } else if is_among(&["copy"], args) {
@@ -94,7 +94,7 @@ pub fn destination_db(args: Args<'_>) -> Option<u64> {
 }
 
 /// One command for each key, if the command changes several keys independently.
-pub fn split_by_key(args: Args<'_>) -> Option<Vec<OwnedArgs>> {
+pub(crate) fn split_by_key(args: Args<'_>) -> Option<Vec<OwnedArgs>> {
     let words: Vec<&[u8]> = args.iter().skip(1).collect();
     // The source sends MSETNX only if it has succeeded.
     let (name, words_per_key): (&[u8], _) = if is_among(&["mset", "msetnx"], args) {

@@ -35,7 +35,7 @@ const CHECK_BYTES: usize = 256 * 1024;
 /// The target has evicted or refused keys. A new snapshot would not help.
 #[derive(Debug, thiserror::Error)]
 #[error("the target is too small: raise its maxmemory or add nodes, then import again")]
-pub struct TargetTooSmall;
+pub(crate) struct TargetTooSmall;
 
 /// Copies from one source; see the module.
 pub struct Copier<T> {
@@ -95,7 +95,7 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Forgets the changes before a new snapshot, and prepares the target.
-    pub fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()> {
+    pub(crate) fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()> {
         self.queue = Vec::new();
         self.stale = BTreeSet::new();
         self.by_value = Some(HashSet::default());

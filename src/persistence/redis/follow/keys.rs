@@ -122,7 +122,7 @@ impl<'a> KeyReader<'a> {
     ///
     /// # Errors
     /// The source does not answer, or refuses COMMAND GETKEYS.
-    pub fn keys_of(&mut self, args: Args<'_>) -> anyhow::Result<Vec<Vec<u8>>> {
+    pub(crate) fn keys_of(&mut self, args: Args<'_>) -> anyhow::Result<Vec<Vec<u8>>> {
         let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args.iter()).collect();
         match self.run(&[OwnedArgs::from_slices(&words)])?.pop() {
             Some(OwnedFrame::Array(keys)) => Ok(strings_of(keys)),

@@ -30,7 +30,7 @@ struct LocalTarget<'a> {
 }
 
 /// Replicates a primary until its link is cancelled, or the import fails.
-pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
+pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
     // CONFIG SET may correct the credentials and certificates between two attempts.
     let source = || {
         let config = hub.config.load();

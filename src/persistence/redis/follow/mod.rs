@@ -16,7 +16,7 @@
 mod commands;
 pub mod copier;
 pub mod keys;
-pub mod local;
+pub(crate) mod local;
 pub mod network;
 pub mod source;
 pub mod stages;

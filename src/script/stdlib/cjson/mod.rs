@@ -4,7 +4,7 @@
 //! Redis, changes to the global one affect later scripts; here the engine undoes them
 //! ([`DefaultSettings::reset`]).
 
-pub mod read;
+pub(crate) mod read;
 mod write;
 
 use self::read::{JsonError, JsonEvent, JsonReader};
@@ -66,11 +66,11 @@ type SharedSettings = Rc<Cell<CjsonSettings>>;
 
 /// The settings of the global library table.
 #[derive(Clone)]
-pub struct DefaultSettings(SharedSettings);
+pub(crate) struct DefaultSettings(SharedSettings);
 
 impl DefaultSettings {
     /// Restores the defaults.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.take();
     }
 }
@@ -87,7 +87,7 @@ pub fn open(lua: &Lua) -> Result<Table> {
 }
 
 /// The settings of the table that [`open`] created last. Keep the result: the look-up is not free.
-pub fn default_settings(lua: &Lua) -> Option<DefaultSettings> {
+pub(crate) fn default_settings(lua: &Lua) -> Option<DefaultSettings> {
     lua.app_data_ref::<DefaultSettings>().map(|root| root.clone())
 }
 

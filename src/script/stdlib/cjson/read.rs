@@ -9,7 +9,7 @@ use std::fmt;
 
 /// An error in the text. Positions are in bytes, as in lua-cjson.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JsonError {
+pub(crate) enum JsonError {
     Unexpected {
         expected: &'static str,
         found: &'static str,
@@ -42,7 +42,7 @@ impl fmt::Display for JsonError {
 
 /// The next element of a text.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum JsonEvent {
+pub(crate) enum JsonEvent {
     Null,
     Boolean(bool),
     Number(f64),
@@ -112,7 +112,7 @@ enum ReaderState {
 }
 
 /// Reads one JSON text.
-pub struct JsonReader<'a> {
+pub(crate) struct JsonReader<'a> {
     text: &'a [u8],
     at: usize,
     /// Start of the last token, or the position of the error in it.
@@ -129,7 +129,11 @@ impl<'a> JsonReader<'a> {
     ///
     /// # Errors
     /// [`JsonError::WideEncoding`]
-    pub fn new(text: &'a [u8], allows_invalid_numbers: bool, depth_max: usize) -> Result<Self, JsonError> {
+    pub(crate) fn new(
+        text: &'a [u8],
+        allows_invalid_numbers: bool,
+        depth_max: usize,
+    ) -> Result<Self, JsonError> {
         if let [first, second, ..] = text
             && (*first == 0 || *second == 0)
         {
@@ -148,7 +152,7 @@ impl<'a> JsonReader<'a> {
     }
 
     /// The string or key of the last event.
-    pub fn text(&self) -> &[u8] {
+    pub(crate) fn text(&self) -> &[u8] {
         &self.string
     }
 
@@ -156,7 +160,7 @@ impl<'a> JsonReader<'a> {
     ///
     /// # Errors
     /// See [`JsonError`].
-    pub fn next_event(&mut self) -> Result<JsonEvent, JsonError> {
+    pub(crate) fn next_event(&mut self) -> Result<JsonEvent, JsonError> {
         match self.state {
             ReaderState::BeforeValue => {
                 let token = self.token();

@@ -1,6 +1,6 @@
 //! `cmsgpack`: MessagePack with the results and errors of lua-cmsgpack 0.4.0, as in Redis.
 
-pub mod read;
+pub(crate) mod read;
 mod write;
 
 use self::read::{MsgpackError, MsgpackItem, MsgpackReader};

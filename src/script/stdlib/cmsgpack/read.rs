@@ -6,7 +6,7 @@ use std::fmt;
 
 /// An error in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MsgpackError {
+pub(crate) enum MsgpackError {
     /// The input ends within an item.
     UnexpectedEnd,
     /// The input has a byte that starts no item, or an extension type.
@@ -24,7 +24,7 @@ impl fmt::Display for MsgpackError {
 
 /// One item. The items of a container follow it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum MsgpackItem<'a> {
+pub(crate) enum MsgpackItem<'a> {
     Nil,
     Boolean(bool),
     /// Unsigned integers above `i64::MAX` wrap, as in Redis.
@@ -39,18 +39,18 @@ pub enum MsgpackItem<'a> {
 
 /// Reads items from bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct MsgpackReader<'a> {
+pub(crate) struct MsgpackReader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> MsgpackReader<'a> {
     /// Starts at the first byte of `bytes`, which must begin an item.
-    pub fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
     /// Number of bytes behind the last item.
-    pub fn remaining_bytes(&self) -> usize {
+    pub(crate) fn remaining_bytes(&self) -> usize {
         self.rest.len()
     }
 
@@ -58,7 +58,7 @@ impl<'a> MsgpackReader<'a> {
     ///
     /// # Errors
     /// See [`MsgpackError`]. Do not continue after an error.
-    pub fn next_item(&mut self) -> Result<MsgpackItem<'a>, MsgpackError> {
+    pub(crate) fn next_item(&mut self) -> Result<MsgpackItem<'a>, MsgpackError> {
         let first = self.rest.first().copied().ok_or(MsgpackError::UnexpectedEnd)?;
         if first == 0xc1 {
             return Err(MsgpackError::UnknownType);

@@ -11,7 +11,7 @@ const ALIGNMENT_DEFAULT: usize = 8;
 
 /// An error in a format string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FormatError {
+pub(crate) enum FormatError {
     /// A number is too large.
     Overflow,
     /// The integer size is too large.
@@ -37,7 +37,7 @@ impl fmt::Display for FormatError {
 
 /// The type of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ItemKind {
+pub(crate) enum ItemKind {
     Integer {
         is_signed: bool,
     },
@@ -58,7 +58,7 @@ pub enum ItemKind {
 
 /// One item of a format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FormatItem {
+pub(crate) struct FormatItem {
     pub kind: ItemKind,
     /// Bytes of the item, without padding.
     pub size: usize,
@@ -68,7 +68,7 @@ pub struct FormatItem {
 
 /// Parses a format string.
 #[derive(Clone, Copy, Debug)]
-pub struct Format<'a> {
+pub(crate) struct Format<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
@@ -76,7 +76,7 @@ pub struct Format<'a> {
 
 impl<'a> Format<'a> {
     /// Parses `text` up to its first NUL.
-    pub fn new(text: &'a [u8]) -> Self {
+    pub(crate) fn new(text: &'a [u8]) -> Self {
         let end = text.iter().position(|byte| *byte == 0).unwrap_or(text.len());
         Self { rest: &text[..end], is_big_endian: false, alignment: 1 }
     }
@@ -86,7 +86,7 @@ impl<'a> Format<'a> {
     ///
     /// # Errors
     /// [`FormatError::Overflow`], [`FormatError::Size`]
-    pub fn next(&mut self, position: usize) -> Result<Option<FormatItem>, FormatError> {
+    pub(crate) fn next(&mut self, position: usize) -> Result<Option<FormatItem>, FormatError> {
         let Some((letter, rest)) = self.rest.split_first() else {
             return Ok(None);
         };
@@ -116,7 +116,7 @@ impl<'a> Format<'a> {
     ///
     /// # Errors
     /// [`FormatError::Overflow`], [`FormatError::Alignment`], [`FormatError::Option`]
-    pub fn control(&mut self, letter: u8) -> Result<(), FormatError> {
+    pub(crate) fn control(&mut self, letter: u8) -> Result<(), FormatError> {
         match letter {
             b' ' => {}
             b'>' => self.is_big_endian = true,
@@ -158,7 +158,7 @@ impl<'a> Format<'a> {
     }
 
     /// Appends an integer of `size` bytes.
-    pub fn write_integer(&self, number: f64, size: usize, out: &mut Vec<u8>) {
+    pub(crate) fn write_integer(&self, number: f64, size: usize, out: &mut Vec<u8>) {
         let little = integer_bits(number).to_le_bytes();
         let byte = |at: usize| little.get(at).copied().unwrap_or(0);
         if self.is_big_endian {
@@ -169,7 +169,7 @@ impl<'a> Format<'a> {
     }
 
     /// Decodes an integer of any size.
-    pub fn read_integer(&self, bytes: &[u8], is_signed: bool) -> f64 {
+    pub(crate) fn read_integer(&self, bytes: &[u8], is_signed: bool) -> f64 {
         let push = |sum: u64, byte: &u8| sum << 8 | u64::from(*byte);
         let bits =
             if self.is_big_endian { bytes.iter().fold(0, push) } else { bytes.iter().rev().fold(0, push) };
@@ -183,13 +183,13 @@ impl<'a> Format<'a> {
     }
 
     /// Appends a float of 4 bytes.
-    pub fn write_single(&self, number: f64, out: &mut Vec<u8>) {
+    pub(crate) fn write_single(&self, number: f64, out: &mut Vec<u8>) {
         let single = number as f32;
         out.extend_from_slice(&if self.is_big_endian { single.to_be_bytes() } else { single.to_le_bytes() });
     }
 
     /// Decodes a float; `None` unless `bytes` has 4 bytes.
-    pub fn read_single(&self, bytes: &[u8]) -> Option<f64> {
+    pub(crate) fn read_single(&self, bytes: &[u8]) -> Option<f64> {
         let bytes = bytes.try_into().ok()?;
         Some(f64::from(if self.is_big_endian {
             f32::from_be_bytes(bytes)
@@ -199,12 +199,12 @@ impl<'a> Format<'a> {
     }
 
     /// Appends a float of 8 bytes.
-    pub fn write_double(&self, number: f64, out: &mut Vec<u8>) {
+    pub(crate) fn write_double(&self, number: f64, out: &mut Vec<u8>) {
         out.extend_from_slice(&if self.is_big_endian { number.to_be_bytes() } else { number.to_le_bytes() });
     }
 
     /// Decodes a float; `None` unless `bytes` has 8 bytes.
-    pub fn read_double(&self, bytes: &[u8]) -> Option<f64> {
+    pub(crate) fn read_double(&self, bytes: &[u8]) -> Option<f64> {
         let bytes = bytes.try_into().ok()?;
         Some(if self.is_big_endian { f64::from_be_bytes(bytes) } else { f64::from_le_bytes(bytes) })
     }

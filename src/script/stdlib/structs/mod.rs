@@ -1,6 +1,6 @@
 //! `struct`: packed C structures, with the results and errors of struct 0.2, as in Redis.
 
-pub mod format;
+pub(crate) mod format;
 
 use self::format::{Format, FormatError, ItemKind};
 use super::args::{CallArgs, function};

@@ -20,7 +20,7 @@ use larder_resp::reply::Reply;
 impl Pipeline {
     /// Continues a blocking command, a read under GUARD or an offloaded script on another node, after its slot has
     /// migrated there.
-    pub fn block_remotely(
+    pub(crate) fn block_remotely(
         &mut self,
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,

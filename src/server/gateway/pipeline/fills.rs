@@ -49,7 +49,7 @@ pub(super) struct FillPoll {
 
 impl Pipeline {
     /// Sets whether the client has closed its side or the server shuts down. No read waits for a fill then.
-    pub fn set_leaving(&self, is_leaving: bool) {
+    pub(crate) fn set_leaving(&self, is_leaving: bool) {
         self.notifier.is_leaving.set(is_leaving);
     }
 

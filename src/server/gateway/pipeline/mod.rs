@@ -91,7 +91,7 @@ struct WatchUpstream {
 }
 
 /// Forwarded requests of one client. The module documentation has the invariants.
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     pending: VecDeque<PendingRequest>,
     /// Output after this position belongs behind the last pending request.
@@ -138,7 +138,7 @@ pub struct Pipeline {
 
 impl Pipeline {
     /// Creates the pipeline of the connection whose task `waker` wakes.
-    pub fn new(waker: Waker, hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
+    pub(crate) fn new(waker: Waker, hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
         Self {
             notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
@@ -170,22 +170,22 @@ impl Pipeline {
     }
 
     /// Whether replies are pending.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
     /// Whether the client is blocked on another node.
-    pub fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         self.remote_block.is_some()
     }
 
     /// Whether nothing of the client depends on an upstream, so that a new pipeline could continue.
-    pub fn is_detached(&self) -> bool {
+    pub(crate) fn is_detached(&self) -> bool {
         !self.has_pending() && !self.is_blocked() && self.watch.is_none()
     }
 
     /// Delays the next request until nothing is pending. Returns false if nothing is.
-    pub fn wait_until_drained(&mut self) -> bool {
+    pub(crate) fn wait_until_drained(&mut self) -> bool {
         let has_pending = self.has_pending();
         self.barrier |= has_pending;
         self.stalled |= has_pending;
@@ -193,18 +193,18 @@ impl Pipeline {
     }
 
     /// Whether the next request is delayed.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.stalled
     }
 
     /// Whether the connection must close without a further reply.
-    pub fn has_lease_expired(&self) -> bool {
+    pub(crate) fn has_lease_expired(&self) -> bool {
         self.lease_expired
     }
 
     /// Starts a batch of requests. While others are pending, its output is kept back. `pause_bytes` is
     /// `client-output-high-watermark`.
-    pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
+    pub(crate) fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
         let hub = &worker.hub;
         self.backlog_bytes = worker.state.config().backlog_bytes();
         self.view = None;
@@ -220,7 +220,7 @@ impl Pipeline {
 
     /// Whether the next request must wait to preserve the order, or because too many are pending. Call it for each request.
     #[inline]
-    pub fn must_wait(&mut self) -> bool {
+    pub(crate) fn must_wait(&mut self) -> bool {
         self.has_later_request = true;
         self.stalled = self.barrier || !self.pending.is_empty() && self.is_full();
         self.stalled
@@ -228,7 +228,7 @@ impl Pipeline {
 
     /// Counts a request that ran on this node.
     #[inline]
-    pub fn record_local(&mut self, session: &Session) {
+    pub(crate) fn record_local(&mut self, session: &Session) {
         self.local_requests += 1;
         // The request has ended the watch, as UNWATCH does. Dropping the upstream ends it at the other node, too.
         if session.remote_watched_slot().is_none() && self.watch.is_some() {
@@ -237,13 +237,13 @@ impl Pipeline {
     }
 
     /// Ends a batch: keeps output that must wait for pending replies.
-    pub fn finish_batch(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
+    pub(crate) fn finish_batch(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
         self.defer_output(reply);
         worker.state.stats.gateway_local.add(std::mem::take(&mut self.local_requests));
     }
 
     /// Ends a batch whose output was discarded. No later reply may be sent.
-    pub fn discard_batch(&mut self) {
+    pub(crate) fn discard_batch(&mut self) {
         self.mark = None;
         self.pending.clear();
         self.later_waves.clear();
@@ -251,7 +251,7 @@ impl Pipeline {
 
     /// Forwards a request that this node cannot execute alone. Returns false if it must wait. `raw` is the
     /// received request, if it can be forwarded unchanged. `slot` is that of all keys, if they share one.
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
@@ -469,7 +469,7 @@ impl Pipeline {
 
     /// Moves the messages for the client behind the last pending request. So an invalidation never overtakes the
     /// reply with the old value. Returns false if the client is blocked on another node, which may last forever.
-    pub fn defer_messages(&mut self, client: &Client) -> bool {
+    pub(crate) fn defer_messages(&mut self, client: &Client) -> bool {
         if self.is_blocked() {
             return false;
         }
@@ -567,7 +567,7 @@ impl Pipeline {
     }
 
     /// Writes the replies that are next in order, and retries failed parts.
-    pub fn collect_replies(
+    pub(crate) fn collect_replies(
         &mut self,
         cx: &mut Context<'_>,
         context: &mut GatewayContext<'_>,

@@ -22,7 +22,7 @@ const BLOCKED_MIN_MS: u64 = 500;
 impl Pipeline {
     /// Replies to all pending requests, for a client that moves to another thread. Where the reply of another node
     /// is missing, the client gets an error.
-    pub fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {
+    pub(crate) fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {
         self.later_waves.clear();
         for mut request in mem::take(&mut self.pending) {
             if !request.collect_replies() {

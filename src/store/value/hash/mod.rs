@@ -181,7 +181,7 @@ impl Hash {
     }
 
     /// Removes up to `max` expired fields, the earliest first. Returns their number.
-    pub fn expire_fields(&mut self, now_ms: u64, max: usize) -> usize {
+    pub(crate) fn expire_fields(&mut self, now_ms: u64, max: usize) -> usize {
         match self {
             Self::Packed(_) => 0,
             Self::WithTtl(buf) => {
@@ -199,13 +199,13 @@ impl Hash {
     }
 
     /// The set that records changed fields; `None` in a listpack.
-    pub fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
+    pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
         if let Self::Table(table) = self { Some(&mut table.dirty_elements) } else { None }
     }
 
     /// Shifts every expiration time by `by_ms`, but never to 0. Corrects the clock difference to the node that
     /// sent the hash.
-    pub fn shift_expiry(&mut self, by_ms: i64) {
+    pub(crate) fn shift_expiry(&mut self, by_ms: i64) {
         let later = |expires_at_ms: u64| expires_at_ms.saturating_add_signed(by_ms).max(1);
         match self {
             Self::Packed(_) => {}
@@ -472,7 +472,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Calls `each` with the name, value and expiration time (Unix ms) of every field, expired ones included.
-    pub fn for_each_field(self, mut each: impl FnMut(Element<'a>, Element<'a>, Option<u64>)) {
+    pub(crate) fn for_each_field(self, mut each: impl FnMut(Element<'a>, Element<'a>, Option<u64>)) {
         match self {
             Self::Packed(pack) => {
                 let mut elements = pack.iter();
@@ -573,7 +573,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Like [`scan`](Self::scan), but includes expired fields and passes expiration times (Unix ms).
-    pub fn scan_fields(
+    pub(crate) fn scan_fields(
         self,
         cursor: u64,
         count: usize,

@@ -39,7 +39,7 @@ pub struct Field<'a> {
 impl Field<'_> {
     /// Whether the field's TTL has passed, so that readers must not see it.
     #[inline]
-    pub fn is_expired(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
     }
 }
@@ -173,7 +173,7 @@ impl FieldTable {
     }
 
     /// Number of expired fields. Linear in the result.
-    pub fn expired_fields(&self, now_ms: u64) -> usize {
+    pub(crate) fn expired_fields(&self, now_ms: u64) -> usize {
         self.expiries.count_until(now_ms)
     }
 

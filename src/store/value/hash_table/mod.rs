@@ -33,7 +33,7 @@ pub fn element_hash(bytes: &[u8]) -> u64 {
 
 /// A hash table that grows by splitting buckets, so that no insertion moves all elements.
 #[derive(Clone, Debug)]
-pub struct ElementTable<T> {
+pub(crate) struct ElementTable<T> {
     /// The only bucket; empty if there is a directory.
     single: TableBucket<T>,
     /// Present from the second bucket on.
@@ -48,24 +48,24 @@ impl<T> Default for ElementTable<T> {
 
 impl<T> ElementTable<T> {
     /// Creates an empty table without allocating.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { single: TableBucket::new(0, 0), directory: None }
     }
 
     /// Number of elements.
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.directory.as_ref().map_or(self.single.items.len(), |directory| directory.len())
     }
 
     /// Whether the table has no elements.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Heap memory of the table, without what its elements own.
     #[inline]
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         match &self.directory {
             None => self.single.heap_bytes(),
             Some(directory) => size_class(size_of::<TableDirectory<T>>()) + directory.heap_bytes(),
@@ -75,7 +75,7 @@ impl<T> ElementTable<T> {
     /// Prefetches one more level on the path to the element with this hash. Call it with `step` 0, 1, … until it
     /// returns false.
     #[inline]
-    pub fn prefetch(&self, hash: u64, step: usize) -> bool {
+    pub(crate) fn prefetch(&self, hash: u64, step: usize) -> bool {
         match (&self.directory, step) {
             (None, step) => self.single.prefetch(hash, step),
             (Some(directory), 0) => {
@@ -88,7 +88,7 @@ impl<T> ElementTable<T> {
 
     /// Finds the element with this hash for which `eq` holds.
     #[inline]
-    pub fn get(&self, hash: u64, eq: impl Fn(&T) -> bool) -> Option<&T> {
+    pub(crate) fn get(&self, hash: u64, eq: impl Fn(&T) -> bool) -> Option<&T> {
         match &self.directory {
             None => self.single.items.get(self.single.find(hash, &eq)?.1),
             Some(directory) => directory.get(hash, eq),
@@ -97,7 +97,7 @@ impl<T> ElementTable<T> {
 
     /// Like [`get`](Self::get), but mutable. The hash of the element must not change.
     #[inline]
-    pub fn get_mut(&mut self, hash: u64, eq: impl Fn(&T) -> bool) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, hash: u64, eq: impl Fn(&T) -> bool) -> Option<&mut T> {
         match &mut self.directory {
             None => {
                 let (_, position) = self.single.find(hash, &eq)?;
@@ -108,7 +108,7 @@ impl<T> ElementTable<T> {
     }
 
     /// Adds an element, which must not exist yet.
-    pub fn insert(&mut self, hash: u64, item: T, hasher: impl Fn(&T) -> u64) {
+    pub(crate) fn insert(&mut self, hash: u64, item: T, hasher: impl Fn(&T) -> u64) {
         match &mut self.directory {
             None if self.single.items.len() < BUCKET_MAX => {
                 self.single.push(hash, item, &hasher);
@@ -122,7 +122,12 @@ impl<T> ElementTable<T> {
     }
 
     /// Removes and returns the element with this hash for which `eq` holds.
-    pub fn remove(&mut self, hash: u64, eq: impl Fn(&T) -> bool, hasher: impl Fn(&T) -> u64) -> Option<T> {
+    pub(crate) fn remove(
+        &mut self,
+        hash: u64,
+        eq: impl Fn(&T) -> bool,
+        hasher: impl Fn(&T) -> u64,
+    ) -> Option<T> {
         let Some(directory) = &mut self.directory else {
             let (slot, position) = self.single.find(hash, &eq)?;
             let (item, _) = self.single.take(slot, position, &hasher);
@@ -141,17 +146,17 @@ impl<T> ElementTable<T> {
     }
 
     /// All elements in no order.
-    pub fn iter(&self) -> impl Iterator<Item = &T> + Clone {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> + Clone {
         self.single.items.iter().chain(self.directory.iter().flat_map(|directory| directory.iter()))
     }
 
     /// Removes all elements and frees all memory.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::new();
     }
 
     /// Picks a random element. Probabilities are equal, unless the table has just lost almost all elements.
-    pub fn random(&self, rng: &mut Rng) -> Option<&T> {
+    pub(crate) fn random(&self, rng: &mut Rng) -> Option<&T> {
         match &self.directory {
             None => self.single.items.get(rng.below(self.single.items.len() as u64) as usize),
             Some(directory) => directory.random(rng),
@@ -164,7 +169,7 @@ impl<T> ElementTable<T> {
     ///
     /// An element that stays in the table during the whole iteration is emitted exactly once, even if the table is
     /// resized.
-    pub fn scan(
+    pub(crate) fn scan(
         &self,
         cursor: u64,
         count: usize,
@@ -211,7 +216,7 @@ impl<T> ElementTable<T> {
 
     /// Recounts all sums.
     #[cfg(test)]
-    pub fn validate(&self, hasher: impl Fn(&T) -> u64) {
+    pub(crate) fn validate(&self, hasher: impl Fn(&T) -> u64) {
         self.single.validate(&hasher);
         if let Some(directory) = &self.directory {
             assert!(self.single.items.is_empty() && self.single.heap_bytes() == 0);

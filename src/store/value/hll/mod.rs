@@ -14,7 +14,7 @@ use sparse::RegisterRun;
 /// Number of registers. The lowest 14 bits of an element's hash select one.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// Length of a dense HyperLogLog, header included.
-pub const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
+pub(crate) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
 /// Length of the header before the registers.
 pub const HEADER_BYTES: usize = 16;
 

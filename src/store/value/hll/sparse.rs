@@ -57,7 +57,7 @@ fn value_byte(value: u8, length: usize) -> u8 {
 }
 
 /// Appends a run of 1 to 16384 zeros.
-pub fn push_zeros(bytes: &mut impl Extend<u8>, length: usize) {
+pub(crate) fn push_zeros(bytes: &mut impl Extend<u8>, length: usize) {
     let stored = length - 1;
     if length > ZEROS_MAX {
         bytes.extend([0x40 | (stored >> 8) as u8, stored as u8]);

@@ -98,7 +98,7 @@ impl List {
     }
 
     /// Creates a list from listpacks in order. The result is a single listpack if it fits the limit.
-    pub fn from_packs(packs: impl IntoIterator<Item = PackBuf>, thresholds: &Thresholds) -> Self {
+    pub(crate) fn from_packs(packs: impl IntoIterator<Item = PackBuf>, thresholds: &Thresholds) -> Self {
         let mut quicklist = QuickList::default();
         for pack in packs {
             quicklist.push_chunk(pack);
@@ -114,7 +114,7 @@ impl List {
     }
 
     /// Converts the list to a quicklist, even if it is short, and edits it.
-    pub fn edit_chunks<R>(&mut self, edit: impl FnOnce(&mut QuickList) -> R) -> R {
+    pub(crate) fn edit_chunks<R>(&mut self, edit: impl FnOnce(&mut QuickList) -> R) -> R {
         let mut quicklist = std::mem::take(self).into_chunks();
         let result = edit(&mut quicklist);
         *self = Self::Chunks(quicklist);
@@ -145,7 +145,7 @@ impl List {
 
     /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it returns false.
     #[inline]
-    pub fn prefetch_ends(&self, step: usize) -> bool {
+    pub(crate) fn prefetch_ends(&self, step: usize) -> bool {
         match (self, step) {
             (Self::Packed(buf), _) => {
                 buf.prefetch_front();
@@ -215,7 +215,7 @@ impl List {
     }
 
     /// Removes up to `count` elements, starting at index `start`.
-    pub fn remove_range(&mut self, start: usize, count: usize, thresholds: &Thresholds) {
+    pub(crate) fn remove_range(&mut self, start: usize, count: usize, thresholds: &Thresholds) {
         match self {
             Self::Packed(buf) => {
                 if let Some(at) = buf.as_pack().seek(start as i64) {
@@ -409,7 +409,7 @@ impl<'a> ListRef<'a> {
     }
 
     /// The listpacks of the list in order.
-    pub fn packs(self) -> impl Iterator<Item = Pack<'a>> {
+    pub(crate) fn packs(self) -> impl Iterator<Item = Pack<'a>> {
         let (one, many) = match self {
             Self::Packed(pack) => (Some(pack), None),
             Self::Chunks(quicklist) => (None, Some(quicklist.packs())),
@@ -513,6 +513,6 @@ impl DoubleEndedIterator for ListIter<'_> {
     }
 }
 
-pub mod quicklist;
+pub(crate) mod quicklist;
 #[cfg(test)]
 mod tests;

@@ -170,7 +170,7 @@ impl Appender<'_> {
     }
 
     #[inline]
-    pub fn push_int(&mut self, value: i64) {
+    pub(crate) fn push_int(&mut self, value: i64) {
         self.push_element(Element::Int(value));
     }
 
@@ -193,11 +193,11 @@ impl PackBuf {
     }
 
     /// Wraps `bytes` without validation. Fewer bytes than a header make an empty pack.
-    pub fn from_vec(bytes: Vec<u8>) -> Self {
+    pub(crate) fn from_vec(bytes: Vec<u8>) -> Self {
         if bytes.len() <= HEADER_BYTES { Self::new() } else { Self { bytes, start: 0 } }
     }
 
-    pub fn from_pack(pack: Pack<'_>) -> Self {
+    pub(crate) fn from_pack(pack: Pack<'_>) -> Self {
         let mut bytes = Vec::with_capacity(size_class(pack.bytes().len()));
         bytes.extend_from_slice(pack.bytes());
         Self::from_vec(bytes)
@@ -205,7 +205,7 @@ impl PackBuf {
 
     /// Borrows the pack for reading.
     #[inline]
-    pub fn as_pack(&self) -> Pack<'_> {
+    pub(crate) fn as_pack(&self) -> Pack<'_> {
         match self.bytes.get(self.start as usize..) {
             Some(bytes) if !bytes.is_empty() => Pack::from_trusted(bytes),
             _ => Pack::from_trusted(&EMPTY),
@@ -223,26 +223,26 @@ impl PackBuf {
 
     /// Length of the encoded pack in bytes.
     #[inline]
-    pub fn bytes_len(&self) -> usize {
+    pub(crate) fn bytes_len(&self) -> usize {
         if self.bytes.is_empty() { EMPTY.len() } else { self.bytes.len() - self.start as usize }
     }
 
     /// Heap memory of the pack, rounded up to its size class.
     #[inline]
-    pub fn capacity_bytes(&self) -> usize {
+    pub(crate) fn capacity_bytes(&self) -> usize {
         size_class(self.bytes.capacity())
     }
 
     /// Prefetches the header and the first elements.
     #[inline]
-    pub fn prefetch_front(&self) {
+    pub(crate) fn prefetch_front(&self) {
         let bytes = self.as_pack().bytes();
         cpu::prefetch(&bytes[..bytes.len().min(FRONT_PREFETCH_BYTES)]);
     }
 
     /// Prefetches the header and the last elements.
     #[inline]
-    pub fn prefetch_back(&self) {
+    pub(crate) fn prefetch_back(&self) {
         let bytes = self.as_pack().bytes();
         cpu::prefetch(&bytes[..bytes.len().min(HEADER_BYTES)]);
         cpu::prefetch(&bytes[bytes.len().saturating_sub(BACK_PREFETCH_BYTES)..]);
@@ -266,19 +266,19 @@ impl PackBuf {
     }
 
     #[inline]
-    pub fn push_back_int(&mut self, value: i64) {
+    pub(crate) fn push_back_int(&mut self, value: i64) {
         self.push_back_element(Element::Int(value));
     }
 
     #[inline]
-    pub fn push_back_element(&mut self, element: Element<'_>) {
+    pub(crate) fn push_back_element(&mut self, element: Element<'_>) {
         self.append_uncounted(&Encoded::of(element));
         self.update_header(1);
     }
 
     /// Appends all elements that `add` passes to the appender.
     #[inline]
-    pub fn push_back_all(&mut self, add: impl FnOnce(&mut Appender<'_>)) {
+    pub(crate) fn push_back_all(&mut self, add: impl FnOnce(&mut Appender<'_>)) {
         let mut appender = Appender { buf: self, added: 0 };
         add(&mut appender);
         let added = appender.added;
@@ -309,7 +309,7 @@ impl PackBuf {
     }
 
     #[inline]
-    pub fn push_front_element(&mut self, element: Element<'_>) {
+    fn push_front_element(&mut self, element: Element<'_>) {
         let encoded = Encoded::of(element);
         let behind = self.start as usize + HEADER_BYTES;
         match (self.start as usize).checked_sub(encoded.len()) {
@@ -325,7 +325,7 @@ impl PackBuf {
 
     /// Passes the last element to `emit` and removes it. Returns false if the pack is empty.
     #[inline]
-    pub fn take_back(&mut self, emit: impl FnOnce(Element<'_>)) -> bool {
+    pub(crate) fn take_back(&mut self, emit: impl FnOnce(Element<'_>)) -> bool {
         let pack = self.as_pack();
         let Some(at) = pack.last() else { return false };
         emit(pack.get(at));
@@ -341,7 +341,7 @@ impl PackBuf {
 
     /// Passes the first element to `emit` and removes it. Returns false if the pack is empty.
     #[inline]
-    pub fn take_front(&mut self, emit: impl FnOnce(Element<'_>)) -> bool {
+    pub(crate) fn take_front(&mut self, emit: impl FnOnce(Element<'_>)) -> bool {
         let pack = self.as_pack();
         let Some(at) = pack.first() else { return false };
         let elements = pack.bytes().get(HEADER_BYTES..pack.end()).unwrap_or_default();
@@ -359,12 +359,12 @@ impl PackBuf {
     }
 
     /// Inserts a string before the element at `at`. Returns the offset of the new element.
-    pub fn insert_before(&mut self, at: PackOffset, text: &[u8]) -> PackOffset {
+    pub(crate) fn insert_before(&mut self, at: PackOffset, text: &[u8]) -> PackOffset {
         self.insert_before_element(at, Element::Bytes(text))
     }
 
     /// Inserts an element before the one at `at`. Returns the offset of the new element.
-    pub fn insert_before_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
+    pub(crate) fn insert_before_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
         let offset = at.offset().clamp(HEADER_BYTES, self.as_pack().end());
         self.splice(offset, 0, &Encoded::of(element));
         self.update_header(1);
@@ -372,12 +372,12 @@ impl PackBuf {
     }
 
     /// Inserts a string behind the element at `at`. Returns the offset of the new element.
-    pub fn insert_after(&mut self, at: PackOffset, text: &[u8]) -> PackOffset {
+    pub(crate) fn insert_after(&mut self, at: PackOffset, text: &[u8]) -> PackOffset {
         self.insert_after_element(at, Element::Bytes(text))
     }
 
     /// Inserts an element behind the one at `at`. Returns the offset of the new element.
-    pub fn insert_after_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
+    fn insert_after_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
         let end = self.as_pack().end();
         let behind = self.as_pack().next(at).map_or(end, PackOffset::offset);
         self.insert_before_element(PackOffset::of(behind), element)
@@ -389,12 +389,12 @@ impl PackBuf {
     }
 
     /// Replaces the element at `at` by an integer. Returns the offset of the new element.
-    pub fn replace_int(&mut self, at: PackOffset, value: i64) -> PackOffset {
+    pub(crate) fn replace_int(&mut self, at: PackOffset, value: i64) -> PackOffset {
         self.replace_element(at, Element::Int(value))
     }
 
     /// Replaces the element at `at`. Returns the offset of the new element.
-    pub fn replace_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
+    fn replace_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
         let rest = self.as_pack().bytes().get(at.offset()..).unwrap_or_default();
         let Some(removed) = element_len(rest) else {
             return at;

@@ -17,7 +17,7 @@ use larder_base::num::{IntegerText, parse_f64, parse_i64};
 /// Length of the header before the first element.
 pub const HEADER_BYTES: usize = 6;
 /// Largest pack in bytes, as in Redis.
-pub const PACK_BYTES_MAX: usize = 1 << 30;
+pub(crate) const PACK_BYTES_MAX: usize = 1 << 30;
 /// Count in the header of a pack with 65535 elements or more: the elements must be counted.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 /// Byte behind the last element.
@@ -38,7 +38,7 @@ pub enum Element<'a> {
 impl<'a> Element<'a> {
     /// Whether the element's text equals `text`.
     #[inline]
-    pub fn eq_bytes(self, text: &[u8]) -> bool {
+    pub(crate) fn eq_bytes(self, text: &[u8]) -> bool {
         match self {
             Self::Bytes(bytes) => bytes == text,
             Self::Int(value) => text.len() <= INTEGER_TEXT_MAX && parse_i64(text) == Some(value),
@@ -76,7 +76,7 @@ impl<'a> Element<'a> {
 
     /// The integer, if the text is one in canonical form.
     #[inline]
-    pub fn as_int(self) -> Option<i64> {
+    pub(crate) fn as_int(self) -> Option<i64> {
         match self {
             Self::Bytes(bytes) => parse_i64(bytes),
             Self::Int(value) => Some(value),
@@ -85,7 +85,7 @@ impl<'a> Element<'a> {
 
     /// The number, if the text is one by the rules of [`parse_f64`].
     #[inline]
-    pub fn as_f64(self) -> Option<f64> {
+    pub(crate) fn as_f64(self) -> Option<f64> {
         match self {
             Self::Bytes(bytes) => parse_f64(bytes),
             Self::Int(value) => Some(value as f64),
@@ -158,12 +158,12 @@ pub struct Pack<'a>(&'a [u8]);
 impl<'a> Pack<'a> {
     /// Wraps `bytes` without validation. Iteration over invalid bytes ends early.
     #[inline]
-    pub fn from_trusted(bytes: &'a [u8]) -> Self {
+    pub(crate) fn from_trusted(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
     /// Validates the structure of an untrusted pack completely.
-    pub fn from_untrusted(bytes: &'a [u8]) -> Option<Self> {
+    pub(crate) fn from_untrusted(bytes: &'a [u8]) -> Option<Self> {
         let total = u32::from_le_bytes(bytes.get(..4)?.try_into().ok()?);
         let count = u16::from_le_bytes(bytes.get(4..HEADER_BYTES)?.try_into().ok()?);
         if total as usize != bytes.len() || bytes.len() > PACK_BYTES_MAX || bytes.len() <= HEADER_BYTES {
@@ -239,7 +239,7 @@ impl<'a> Pack<'a> {
 
     /// Offset of the previous element.
     #[inline]
-    pub fn prev(self, at: PackOffset) -> Option<PackOffset> {
+    pub(crate) fn prev(self, at: PackOffset) -> Option<PackOffset> {
         self.before(at.offset())
     }
 

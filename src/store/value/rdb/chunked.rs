@@ -17,11 +17,11 @@ use crate::value::zset::{AddOptions, SortedSetRef};
 use crate::value::{Collection, Thresholds, Typed, Value, ValueRef};
 
 /// Collections with more heap memory than this are sent in parts.
-pub const LARGE_BYTES: usize = 256 * 1024;
+pub(crate) const LARGE_BYTES: usize = 256 * 1024;
 /// Approximate size of a part. An element is never split.
-pub const PART_BYTES: usize = 64 * 1024;
+pub(crate) const PART_BYTES: usize = 64 * 1024;
 /// Approximate number of elements in a part.
-pub const PART_ELEMENTS: usize = 1_000;
+pub(crate) const PART_ELEMENTS: usize = 1_000;
 
 /// A list that changes while it is sent may take this many times its usual number of parts.
 const LIST_PARTS_FACTOR: usize = 2;

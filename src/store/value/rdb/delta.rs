@@ -46,7 +46,7 @@ impl PartSize {
         self.elements >= PART_ELEMENTS || self.bytes >= PART_BYTES
     }
 
-    pub fn plus(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self { elements: self.elements + other.elements, bytes: self.bytes + other.bytes }
     }
 }

@@ -8,7 +8,7 @@
 pub(super) const EXPANSION_MAX: usize = 132;
 
 /// Decompresses `bytes`. Returns `None` unless the result is exactly `length` bytes long.
-pub fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
+pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
     // Rejects a wrong length before allocating it.
     if length > bytes.len().saturating_mul(EXPANSION_MAX) {
         return None;

@@ -58,21 +58,21 @@ pub mod kind {
     /// A value of a module, which only the module can decode.
     pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
-    pub const LIST_ZIPLIST: u8 = 10;
-    pub const SET_INTSET: u8 = 11;
-    pub const ZSET_ZIPLIST: u8 = 12;
-    pub const HASH_ZIPLIST: u8 = 13;
+    pub(crate) const LIST_ZIPLIST: u8 = 10;
+    pub(crate) const SET_INTSET: u8 = 11;
+    pub(crate) const ZSET_ZIPLIST: u8 = 12;
+    pub(crate) const HASH_ZIPLIST: u8 = 13;
     /// Sequence of ziplists.
     pub const LIST_QUICKLIST: u8 = 14;
     /// Streams of Redis 5 and 6.
     pub const STREAM_LISTPACKS: u8 = 15;
-    pub const HASH_LISTPACK: u8 = 16;
-    pub const ZSET_LISTPACK: u8 = 17;
+    pub(crate) const HASH_LISTPACK: u8 = 16;
+    pub(crate) const ZSET_LISTPACK: u8 = 17;
     /// Sequence of listpacks and single elements.
     pub const LIST_QUICKLIST_2: u8 = 18;
     /// Streams of Redis 7.0: with first and greatest deleted ID, and the number of entries added.
     pub const STREAM_LISTPACKS_2: u8 = 19;
-    pub const SET_LISTPACK: u8 = 20;
+    pub(crate) const SET_LISTPACK: u8 = 20;
     /// Streams of Redis 7.2: consumers have both a seen and an active time.
     pub const STREAM_LISTPACKS_3: u8 = 21;
     /// Fields and values with TTLs, as Valkey 9 writes them. Release candidates of Redis 7.4 used this number, too.
@@ -89,11 +89,11 @@ pub mod kind {
     pub const ARRAY: u8 = 28;
     /// Part of a stream, not a complete value; sent between nodes only. Larder's own types lie above the types
     /// and below the opcodes of Redis.
-    pub const STREAM_PART: u8 = 200;
+    pub(crate) const STREAM_PART: u8 = 200;
     /// Part of a list, which only nodes of format level 1 send.
-    pub const LIST_DELTA: u8 = 201;
+    pub(crate) const LIST_DELTA: u8 = 201;
     /// Changes of a list, sent between nodes only.
-    pub const LIST_EDIT: u8 = 202;
+    pub(crate) const LIST_EDIT: u8 = 202;
 
     /// Whether a type is one of a hash with field TTLs.
     pub fn has_field_ttls(kind: u8) -> bool {
@@ -130,32 +130,32 @@ pub mod opcode {
 /// First byte of a length.
 mod mark {
     /// The two highest bits, which select the format.
-    pub const KIND: u8 = 0b1100_0000;
+    pub(crate) const KIND: u8 = 0b1100_0000;
     /// The other six bits are the length.
-    pub const SIX_BITS: u8 = 0;
+    pub(crate) const SIX_BITS: u8 = 0;
     /// The other six bits and the next byte are the length, big-endian.
-    pub const FOURTEEN_BITS: u8 = 0b0100_0000;
+    pub(crate) const FOURTEEN_BITS: u8 = 0b0100_0000;
     /// Four bytes follow, big-endian.
-    pub const FOUR_BYTES: u8 = 0x80;
+    pub(crate) const FOUR_BYTES: u8 = 0x80;
     /// Eight bytes follow, big-endian.
-    pub const EIGHT_BYTES: u8 = 0x81;
+    pub(crate) const EIGHT_BYTES: u8 = 0x81;
     /// The other six bits select an encoding of [`string`](super::string).
-    pub const ENCODED: u8 = 0b1100_0000;
+    pub(crate) const ENCODED: u8 = 0b1100_0000;
 }
 
 /// Special encodings of strings.
 mod string {
-    pub const INT8: u8 = 0;
-    pub const INT16: u8 = 1;
-    pub const INT32: u8 = 2;
-    pub const LZF: u8 = 3;
+    pub(crate) const INT8: u8 = 0;
+    pub(crate) const INT16: u8 = 1;
+    pub(crate) const INT32: u8 = 2;
+    pub(crate) const LZF: u8 = 3;
 }
 
 /// Format of a quicklist node.
 mod container {
     /// A single element.
-    pub const PLAIN: u64 = 1;
-    pub const PACKED: u64 = 2;
+    pub(crate) const PLAIN: u64 = 1;
+    pub(crate) const PACKED: u64 = 2;
 }
 
 /// The first RDB version that supports the type of `body`. DUMP appends it to the payload.

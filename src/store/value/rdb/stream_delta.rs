@@ -59,14 +59,14 @@ impl Default for StreamPartStart {
 
 /// Limits of a part, which may be exceeded by its first item.
 #[derive(Clone, Copy, Debug)]
-pub struct PartBounds {
+pub(crate) struct PartBounds {
     pub bytes: usize,
     /// Nodes, groups, consumers and pending entries.
     pub elements: usize,
 }
 
 /// Encodes the part that begins at `from`. Returns the start of the next part, or `None` after the last.
-pub fn encode(
+pub(crate) fn encode(
     stream: &Stream,
     from: StreamPartStart,
     bounds: PartBounds,
@@ -123,7 +123,7 @@ pub fn encode(
 }
 
 /// Encodes the next changes of a tracked stream, up to `bounds`.
-pub fn encode_delta(stream: &mut Stream, tracker: TrackerId, bounds: PartBounds, out: &mut Vec<u8>) {
+pub(crate) fn encode_delta(stream: &mut Stream, tracker: TrackerId, bounds: PartBounds, out: &mut Vec<u8>) {
     let mut items = StreamPartWriter::begin(stream.entries().meta(), bounds, out);
     while !items.is_full()
         && let Some(dirty) = stream.take_dirty(tracker)
@@ -262,7 +262,7 @@ impl<'o> StreamPartWriter<'o> {
 ///
 /// # Errors
 /// [`MalformedValue`] if the part is invalid. The copy may be changed partly.
-pub fn apply(copy: &mut Stream, part: &[u8], clock_offset_ms: i64) -> Result<(), MalformedValue> {
+pub(crate) fn apply(copy: &mut Stream, part: &[u8], clock_offset_ms: i64) -> Result<(), MalformedValue> {
     let mut reader = RdbReader::new(part);
     reader.byte()?;
     let last_id = read_id(&mut reader)?;

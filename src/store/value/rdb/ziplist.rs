@@ -17,7 +17,7 @@ const ZIPMAP_COUNT_MAX: u8 = 254;
 ///
 /// # Errors
 /// [`MalformedValue`] if the bytes are not a ziplist.
-pub fn elements(bytes: &[u8]) -> Result<Vec<Element<'_>>, MalformedValue> {
+pub(crate) fn elements(bytes: &[u8]) -> Result<Vec<Element<'_>>, MalformedValue> {
     read(bytes).ok_or(MalformedValue)
 }
 
@@ -89,7 +89,7 @@ fn entry(bytes: &[u8]) -> Option<(Element<'_>, usize)> {
 ///
 /// # Errors
 /// [`MalformedValue`] if the bytes are not a zipmap.
-pub fn zipmap(bytes: &[u8]) -> Result<Vec<Element<'_>>, MalformedValue> {
+pub(crate) fn zipmap(bytes: &[u8]) -> Result<Vec<Element<'_>>, MalformedValue> {
     read_zipmap(bytes).ok_or(MalformedValue)
 }
 

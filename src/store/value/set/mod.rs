@@ -261,7 +261,7 @@ impl Set {
     }
 
     /// The set that records changed members; `None` unless the set is a table.
-    pub fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
+    pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
         if let Self::Table(members) = self { Some(&mut members.dirty_elements) } else { None }
     }
 

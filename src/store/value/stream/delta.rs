@@ -69,13 +69,13 @@ impl Stream {
     }
 
     /// Ends a tracker, and forgets the changes that were not sent.
-    pub fn stop_tracking(&mut self, tracker: Tracker) {
+    pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
         self.entries.dirty_elements.stop_tracking(tracker);
         self.edit_dirty_elements(|dirty| dirty.stop_tracking(tracker));
     }
 
     /// The current tracker with this purpose, if there is one.
-    pub fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
+    pub(crate) fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
         self.entries.dirty_elements.tracker(tracker)
     }
 
@@ -88,14 +88,14 @@ impl Stream {
     }
 
     /// Number of changes not taken yet. `None` unless every change since this tracker started was recorded.
-    pub fn changed_len(&self, id: TrackerId) -> Option<usize> {
+    pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
         let groups = self.groups.iter().map(|(_, group)| &group.dirty_elements);
         groups.chain([&self.entries.dirty_elements]).map(|dirty| dirty.changed_len(id)).sum()
     }
 
     /// Takes a changed node or the name of a removed group. If a new group has that name, it is recorded
     /// completely again.
-    pub fn take_dirty(&mut self, id: TrackerId) -> Option<DirtyItem> {
+    pub(crate) fn take_dirty(&mut self, id: TrackerId) -> Option<DirtyItem> {
         let dirty = DirtyItem::from_name(&self.entries.dirty_elements.take(id)?);
         if let DirtyItem::Name(name) = &dirty {
             self.edit_group(name, |_, group| group.mark_all_dirty());
@@ -104,7 +104,7 @@ impl Stream {
     }
 
     /// Takes a change of the group at this position in the order of names.
-    pub fn take_dirty_of_group(&mut self, index: usize, id: TrackerId) -> Option<DirtyItem> {
+    pub(crate) fn take_dirty_of_group(&mut self, index: usize, id: TrackerId) -> Option<DirtyItem> {
         let dirty = self.edit_nth_group(index, |_, group| group.dirty_elements.take(id))?;
         dirty.map(|name| DirtyItem::from_name(&name))
     }
@@ -133,7 +133,7 @@ impl StreamEntries {
 
     /// Inserts a received node. Removes nodes that it overlaps, because they are older. Returns false, and changes
     /// nothing, if the node is invalid.
-    pub fn put_node(&mut self, master: StreamId, node: PackBuf) -> bool {
+    pub(crate) fn put_node(&mut self, master: StreamId, node: PackBuf) -> bool {
         let live = NodeHeader::read(node.as_pack()).map_or(0, |header| header.live);
         if live == 0 || !node::check(node.as_pack(), master) {
             return false;
@@ -155,7 +155,7 @@ impl StreamEntries {
     }
 
     /// Removes a node if it exists.
-    pub fn remove_node(&mut self, master: StreamId) {
+    pub(crate) fn remove_node(&mut self, master: StreamId) {
         self.deleted_prefix = None;
         if let Some(node) = self.nodes.remove(master) {
             self.length -= NodeHeader::read(node.as_pack()).map_or(0, |header| header.live);
@@ -165,7 +165,7 @@ impl StreamEntries {
 
     /// Replaces the metadata by that of the source, except the first ID, which is recomputed. The last ID stays at
     /// least that of the last entry, because outdated nodes may still be present.
-    pub fn replace_meta(&mut self, meta: StreamMeta) {
+    pub(crate) fn replace_meta(&mut self, meta: StreamMeta) {
         let last_id = meta.last_id.max(self.last_entry_id().unwrap_or_default());
         self.meta = StreamMeta { last_id, ..meta };
         self.update_first();

@@ -13,7 +13,7 @@ use crate::value::stream::node::{self, EntryHeader, NodeHeader};
 use std::fmt;
 
 /// Limit for a node, and for the strings of one entry.
-pub const NODE_BYTES_MAX: usize = 1 << 30;
+const NODE_BYTES_MAX: usize = 1 << 30;
 
 /// How to choose the ID of a new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl StreamEntries {
 
     /// Loads nodes in ascending order and recomputes the first ID. Returns `None` if a node is invalid, overlaps
     /// another one or exceeds `last_id`.
-    pub fn from_nodes(
+    pub(crate) fn from_nodes(
         nodes: impl IntoIterator<Item = (StreamId, PackBuf)>,
         meta: StreamMeta,
     ) -> Option<Self> {
@@ -147,7 +147,7 @@ impl StreamEntries {
     }
 
     /// The nodes from the first master ID not less than `master` on.
-    pub fn nodes_from(&self, master: StreamId) -> impl Iterator<Item = (StreamId, &PackBuf)> {
+    pub(crate) fn nodes_from(&self, master: StreamId) -> impl Iterator<Item = (StreamId, &PackBuf)> {
         self.nodes.iter_from(master)
     }
 
@@ -167,7 +167,7 @@ impl StreamEntries {
     }
 
     /// The smallest ID of a present entry.
-    pub fn first_entry_id(&self) -> Option<StreamId> {
+    fn first_entry_id(&self) -> Option<StreamId> {
         self.cursor(StreamId::MIN, StreamId::MAX, Direction::Forward).next_id()
     }
 
@@ -335,7 +335,7 @@ impl StreamEntries {
 
     /// Whether XDEL deleted an entry at or behind `id`, with entries present before it. The number of entries
     /// behind `id` cannot be derived from the counters then.
-    pub fn has_gap_from(&self, id: StreamId) -> bool {
+    pub(crate) fn has_gap_from(&self, id: StreamId) -> bool {
         let StreamMeta { first_id, max_deleted_id, .. } = self.meta;
         self.length > 0
             && max_deleted_id != StreamId::MIN
@@ -344,7 +344,7 @@ impl StreamEntries {
     }
 
     /// Number of entries ever added up to `id`, if the counters determine it.
-    pub fn count_up_to(&self, id: StreamId) -> Option<u64> {
+    pub(crate) fn count_up_to(&self, id: StreamId) -> Option<u64> {
         let StreamMeta { last_id, first_id, max_deleted_id, entries_added } = self.meta;
         if entries_added == 0 {
             return Some(0);

@@ -220,7 +220,7 @@ impl ConsumerGroup {
     }
 
     /// The consumers from `name` on, with their numbers.
-    pub fn consumers_from(&self, name: &[u8]) -> impl Iterator<Item = (ConsumerId, &Consumer)> {
+    pub(crate) fn consumers_from(&self, name: &[u8]) -> impl Iterator<Item = (ConsumerId, &Consumer)> {
         let (Ok(from) | Err(from)) = self.position(name);
         let ids = self.by_name.iter().skip(from).map(|number| ConsumerId(*number));
         ids.filter_map(|id| Some((id, self.consumer(id)?)))

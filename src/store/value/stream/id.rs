@@ -32,7 +32,7 @@ impl StreamId {
     }
 
     /// Encodes the ID in 16 bytes that sort like IDs.
-    pub fn to_bytes(self) -> [u8; ID_BYTES] {
+    pub(crate) fn to_bytes(self) -> [u8; ID_BYTES] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 

@@ -18,13 +18,13 @@ const CHUNK_SPARSE: usize = CHUNK_MAX / 4;
 
 /// Position of an element. Valid until the map changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IdMapPosition {
+pub(crate) struct IdMapPosition {
     chunk: usize,
     at: usize,
 }
 
 /// Ordered map from [`StreamId`] to `V`.
-pub struct IdMap<V> {
+pub(crate) struct IdMap<V> {
     chunks: VecDeque<Vec<(StreamId, V)>>,
     len: usize,
     /// Heap memory of the chunks.
@@ -57,22 +57,22 @@ fn chunk_bytes<T>(chunk: &Vec<T>) -> usize {
 
 impl<V> IdMap<V> {
     /// Creates an empty map without allocating.
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { chunks: VecDeque::new(), len: 0, chunks_bytes: 0 }
     }
 
     /// Number of elements.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Whether there are no elements.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Heap memory, without what the values own. O(1).
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.chunks_bytes + size_class(self.chunks.capacity() * size_of::<Vec<(StreamId, V)>>())
     }
 
@@ -92,45 +92,45 @@ impl<V> IdMap<V> {
         found.map(|at| IdMapPosition { chunk, at }).map_err(|at| IdMapPosition { chunk, at })
     }
 
-    pub fn get(&self, id: StreamId) -> Option<&V> {
+    pub(crate) fn get(&self, id: StreamId) -> Option<&V> {
         self.find(id).ok().and_then(|position| self.at(position)).map(|(_, value)| value)
     }
 
     /// The value of `id`, for writing.
-    pub fn get_mut(&mut self, id: StreamId) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, id: StreamId) -> Option<&mut V> {
         let position = self.find(id).ok()?;
         self.at_mut(position).map(|(_, value)| value)
     }
 
     /// All values, for writing.
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.chunks.iter_mut().flatten().map(|(_, value)| value)
     }
 
     /// The element at a position.
-    pub fn at(&self, position: IdMapPosition) -> Option<(StreamId, &V)> {
+    pub(crate) fn at(&self, position: IdMapPosition) -> Option<(StreamId, &V)> {
         self.chunks.get(position.chunk)?.get(position.at).map(|(id, value)| (*id, value))
     }
 
     /// The element at a position, with its value for writing.
-    pub fn at_mut(&mut self, position: IdMapPosition) -> Option<(StreamId, &mut V)> {
+    pub(crate) fn at_mut(&mut self, position: IdMapPosition) -> Option<(StreamId, &mut V)> {
         self.chunks.get_mut(position.chunk)?.get_mut(position.at).map(|(id, value)| (*id, value))
     }
 
     /// Position of the first element.
-    pub fn first(&self) -> Option<IdMapPosition> {
+    pub(crate) fn first(&self) -> Option<IdMapPosition> {
         (!self.is_empty()).then_some(IdMapPosition { chunk: 0, at: 0 })
     }
 
     /// Position of the last element.
-    pub fn last(&self) -> Option<IdMapPosition> {
+    pub(crate) fn last(&self) -> Option<IdMapPosition> {
         let chunk = self.chunks.len().checked_sub(1)?;
         let at = self.chunks.get(chunk)?.len().checked_sub(1)?;
         Some(IdMapPosition { chunk, at })
     }
 
     /// Position of the next element.
-    pub fn next(&self, position: IdMapPosition) -> Option<IdMapPosition> {
+    pub(crate) fn next(&self, position: IdMapPosition) -> Option<IdMapPosition> {
         let at = position.at + 1;
         if at < self.chunks.get(position.chunk)?.len() {
             return Some(IdMapPosition { at, ..position });
@@ -139,7 +139,7 @@ impl<V> IdMap<V> {
     }
 
     /// Position of the previous element.
-    pub fn previous(&self, position: IdMapPosition) -> Option<IdMapPosition> {
+    pub(crate) fn previous(&self, position: IdMapPosition) -> Option<IdMapPosition> {
         if let Some(at) = position.at.checked_sub(1) {
             return Some(IdMapPosition { at, ..position });
         }
@@ -149,7 +149,7 @@ impl<V> IdMap<V> {
     }
 
     /// Position of the greatest ID not greater than `id`.
-    pub fn floor(&self, id: StreamId) -> Option<IdMapPosition> {
+    pub(crate) fn floor(&self, id: StreamId) -> Option<IdMapPosition> {
         match self.find(id) {
             Ok(position) => Some(position),
             Err(position) => self.previous(position),
@@ -157,7 +157,7 @@ impl<V> IdMap<V> {
     }
 
     /// Position of the smallest ID not less than `id`.
-    pub fn ceiling(&self, id: StreamId) -> Option<IdMapPosition> {
+    fn ceiling(&self, id: StreamId) -> Option<IdMapPosition> {
         match self.find(id) {
             Ok(position) => Some(position),
             Err(position) if self.at(position).is_some() => Some(position),
@@ -166,7 +166,7 @@ impl<V> IdMap<V> {
     }
 
     /// The elements from `start` on, ascending.
-    pub fn iter_from(&self, start: StreamId) -> impl Iterator<Item = (StreamId, &V)> {
+    pub(crate) fn iter_from(&self, start: StreamId) -> impl Iterator<Item = (StreamId, &V)> {
         let mut next = self.ceiling(start);
         std::iter::from_fn(move || {
             let position = next?;
@@ -175,12 +175,12 @@ impl<V> IdMap<V> {
         })
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (StreamId, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (StreamId, &V)> {
         self.chunks.iter().flatten().map(|(id, value)| (*id, value))
     }
 
     /// Inserts or replaces the value of `id`. Returns the previous value.
-    pub fn insert(&mut self, id: StreamId, value: V) -> Option<V> {
+    pub(crate) fn insert(&mut self, id: StreamId, value: V) -> Option<V> {
         let IdMapPosition { chunk, at } = match self.find(id) {
             Ok(position) => {
                 return self.at_mut(position).map(|(_, present)| std::mem::replace(present, value));
@@ -230,13 +230,13 @@ impl<V> IdMap<V> {
     }
 
     /// Removes `id` and returns its value.
-    pub fn remove(&mut self, id: StreamId) -> Option<V> {
+    pub(crate) fn remove(&mut self, id: StreamId) -> Option<V> {
         let position = self.find(id).ok()?;
         self.remove_at(position).map(|(_, value)| value)
     }
 
     /// Removes and returns the first element.
-    pub fn pop_first(&mut self) -> Option<(StreamId, V)> {
+    pub(crate) fn pop_first(&mut self) -> Option<(StreamId, V)> {
         self.remove_at(self.first()?)
     }
 
@@ -300,7 +300,7 @@ impl<V> IdMap<V> {
 
     /// Recounts all sums and checks the order.
     #[cfg(test)]
-    pub fn validate(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.chunks.iter().all(|chunk| (1..=CHUNK_MAX).contains(&chunk.len())));
         assert_eq!(self.chunks.iter().map(Vec::len).sum::<usize>(), self.len);
         assert_eq!(self.chunks.iter().map(chunk_bytes).sum::<usize>(), self.chunks_bytes);

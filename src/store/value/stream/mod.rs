@@ -14,16 +14,16 @@
 //! A stream has no packed encoding. It remains when its last entry is deleted, because its metadata and groups are
 //! still needed. Its size is maintained on every change, so [`Stream::heap_bytes`] is O(1).
 
-pub mod cursor;
+pub(crate) mod cursor;
 mod delta;
-pub mod entries;
-pub mod group;
-pub mod id;
-pub mod id_map;
+pub(crate) mod entries;
+pub(crate) mod group;
+pub(crate) mod id;
+pub(crate) mod id_map;
 #[cfg(test)]
 mod model;
-pub mod node;
-pub mod trim;
+pub(crate) mod node;
+pub(crate) mod trim;
 
 pub use crate::value::stream::delta::DirtyItem;
 pub use crate::value::stream::entries::{NewId, StreamAddError, StreamEntries, StreamMeta};
@@ -79,7 +79,7 @@ impl Stream {
     }
 
     /// Creates a stream from entries, without groups.
-    pub fn from_entries(entries: StreamEntries) -> Self {
+    pub(crate) fn from_entries(entries: StreamEntries) -> Self {
         Self { entries, ..Self::default() }
     }
 
@@ -136,13 +136,13 @@ impl Stream {
     }
 
     /// The groups from `name` on, ordered by name.
-    pub fn groups_from(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &ConsumerGroup)> {
+    pub(crate) fn groups_from(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &ConsumerGroup)> {
         let (Ok(from) | Err(from)) = self.position(name);
         self.groups().skip(from)
     }
 
     /// The group at a position in the order of names.
-    pub fn nth_group(&self, at: usize) -> Option<(&[u8], &ConsumerGroup)> {
+    pub(crate) fn nth_group(&self, at: usize) -> Option<(&[u8], &ConsumerGroup)> {
         self.groups.get(at).map(|(name, group)| (&**name, &**group))
     }
 
@@ -171,7 +171,7 @@ impl Stream {
     }
 
     /// Adds `by_ms` to the times of all consumer groups. IDs stay as they are.
-    pub fn shift_times(&mut self, by_ms: i64) {
+    pub(crate) fn shift_times(&mut self, by_ms: i64) {
         for (_, group) in &mut self.groups {
             group.shift_times(by_ms);
         }

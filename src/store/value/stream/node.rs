@@ -19,15 +19,15 @@ use crate::value::listpack::{Pack, PackBuf, PackOffset};
 use crate::value::stream::id::StreamId;
 
 /// Flag of a deleted entry.
-pub const DELETED: i64 = 1;
+const DELETED: i64 = 1;
 /// Flag of an entry with the fields in the header.
-pub const SAME_FIELDS: i64 = 2;
+pub(crate) const SAME_FIELDS: i64 = 2;
 /// Elements of every entry: flags and the two differences.
 const FIXED_ELEMENTS: usize = 3;
 
 /// The header of a node.
 #[derive(Clone, Copy, Debug)]
-pub struct NodeHeader {
+pub(crate) struct NodeHeader {
     pub live: u64,
     pub deleted: u64,
     /// Number of fields.
@@ -38,7 +38,7 @@ pub struct NodeHeader {
 
 impl NodeHeader {
     /// Reads the header of a node.
-    pub fn read(pack: Pack<'_>) -> Option<Self> {
+    pub(crate) fn read(pack: Pack<'_>) -> Option<Self> {
         let live_at = pack.first()?;
         let deleted_at = pack.next(live_at)?;
         let count_at = pack.next(deleted_at)?;
@@ -51,14 +51,14 @@ impl NodeHeader {
     }
 
     /// Position of the zero that ends the header. The first entry follows it.
-    pub fn end(&self, pack: Pack<'_>) -> Option<PackOffset> {
+    pub(crate) fn end(&self, pack: Pack<'_>) -> Option<PackOffset> {
         skip(pack, self.fields_at, self.fields)
     }
 }
 
 /// The elements of an entry before its fields.
 #[derive(Clone, Copy, Debug)]
-pub struct EntryHeader {
+pub(crate) struct EntryHeader {
     pub flags_at: PackOffset,
     /// [`DELETED`] and [`SAME_FIELDS`].
     pub flags: i64,
@@ -71,7 +71,12 @@ pub struct EntryHeader {
 
 impl EntryHeader {
     /// Reads the entry that begins at `flags_at`.
-    pub fn read(pack: Pack<'_>, master: StreamId, header: &NodeHeader, flags_at: PackOffset) -> Option<Self> {
+    pub(crate) fn read(
+        pack: Pack<'_>,
+        master: StreamId,
+        header: &NodeHeader,
+        flags_at: PackOffset,
+    ) -> Option<Self> {
         let flags = pack.get(flags_at).as_int()?;
         let ms_at = pack.next(flags_at)?;
         let seq_at = pack.next(ms_at)?;
@@ -89,23 +94,23 @@ impl EntryHeader {
     }
 
     /// Whether the entry is deleted.
-    pub fn is_deleted(&self) -> bool {
+    pub(crate) fn is_deleted(&self) -> bool {
         self.flags & DELETED != 0
     }
 
     /// Number of elements for fields and values.
-    pub fn body_elements(&self) -> usize {
+    fn body_elements(&self) -> usize {
         if self.flags & SAME_FIELDS == 0 { self.fields * 2 } else { self.fields }
     }
 
     /// Position of `lp-count`, the last element of the entry.
-    pub fn end(&self, pack: Pack<'_>) -> Option<PackOffset> {
+    pub(crate) fn end(&self, pack: Pack<'_>) -> Option<PackOffset> {
         skip(pack, self.body_at, self.body_elements())
     }
 }
 
 /// Position of the entry whose `lp-count` is at `count_at`. Returns `None` at the end of the header.
-pub fn entry_before(pack: Pack<'_>, count_at: PackOffset) -> Option<PackOffset> {
+pub(crate) fn entry_before(pack: Pack<'_>, count_at: PackOffset) -> Option<PackOffset> {
     let elements = number(pack, count_at)?;
     if elements == 0 {
         return None;
@@ -118,13 +123,13 @@ pub fn entry_before(pack: Pack<'_>, count_at: PackOffset) -> Option<PackOffset> 
 }
 
 /// The greatest ID in the node, deleted entries included.
-pub fn last_id(pack: Pack<'_>, master: StreamId) -> Option<StreamId> {
+pub(crate) fn last_id(pack: Pack<'_>, master: StreamId) -> Option<StreamId> {
     let flags_at = entry_before(pack, pack.last()?)?;
     Some(EntryHeader::read(pack, master, &NodeHeader::read(pack)?, flags_at)?.id)
 }
 
 /// Creates a node for a first entry with `pairs`. The header counts that entry, which the caller must push next.
-pub fn with_head<'p>(pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>) -> PackBuf {
+pub(crate) fn with_head<'p>(pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>) -> PackBuf {
     let mut node = PackBuf::new();
     node.push_back_int(1);
     node.push_back_int(0);
@@ -137,7 +142,7 @@ pub fn with_head<'p>(pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>)
 }
 
 /// Counts a new entry in the header. Returns whether the header has exactly the fields of `pairs`.
-pub fn count_entry<'p>(
+pub(crate) fn count_entry<'p>(
     node: &mut PackBuf,
     header: &NodeHeader,
     pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>,
@@ -169,7 +174,7 @@ fn has_fields<'p>(
 }
 
 /// Appends an entry that the header counts already. Omits the fields if `same`.
-pub fn push_entry<'p>(
+pub(crate) fn push_entry<'p>(
     node: &mut PackBuf,
     master: StreamId,
     id: StreamId,
@@ -196,12 +201,12 @@ pub fn push_entry<'p>(
 }
 
 /// Flags an entry as deleted without updating the header. No other element moves, because flags take one byte.
-pub fn flag_deleted(node: &mut PackBuf, entry: &EntryHeader) {
+pub(crate) fn flag_deleted(node: &mut PackBuf, entry: &EntryHeader) {
     node.replace_int(entry.flags_at, entry.flags | DELETED);
 }
 
 /// Removes deleted entries from the end whose IDs exceed `last_id`. Returns false if there were none.
-pub fn drop_deleted_behind(node: &mut PackBuf, master: StreamId, last_id: StreamId) -> bool {
+pub(crate) fn drop_deleted_behind(node: &mut PackBuf, master: StreamId, last_id: StreamId) -> bool {
     let mut dropped = false;
     while let Some(header) = NodeHeader::read(node.as_pack())
         && let Some(flags_at) = node.as_pack().last().and_then(|last| entry_before(node.as_pack(), last))
@@ -217,7 +222,7 @@ pub fn drop_deleted_behind(node: &mut PackBuf, master: StreamId, last_id: Stream
 }
 
 /// Sets the counters in the header. Elements behind them may move.
-pub fn set_counts(node: &mut PackBuf, live: u64, deleted: u64) {
+pub(crate) fn set_counts(node: &mut PackBuf, live: u64, deleted: u64) {
     let Some(live_at) = node.as_pack().first() else {
         return;
     };
@@ -231,7 +236,7 @@ pub fn set_counts(node: &mut PackBuf, live: u64, deleted: u64) {
 }
 
 /// Validates a listpack as a node: complete entries with ascending IDs, and correct counters.
-pub fn check(pack: Pack<'_>, master: StreamId) -> bool {
+pub(crate) fn check(pack: Pack<'_>, master: StreamId) -> bool {
     check_entries(pack, master).unwrap_or(false)
 }
 

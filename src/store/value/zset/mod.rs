@@ -187,7 +187,7 @@ impl SortedSet {
     }
 
     /// The set that records changed members; `None` in a listpack.
-    pub fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
+    pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
         if let Self::Large(large) = self { Some(&mut large.dirty_elements) } else { None }
     }
 
@@ -312,7 +312,7 @@ fn add_large(large: &mut LargeSortedSet, member: &[u8], score: f64, options: Add
     added
 }
 
-pub mod large;
+pub(crate) mod large;
 mod packed;
 mod range;
 mod read;

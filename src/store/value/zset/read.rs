@@ -102,7 +102,7 @@ impl<'a> SortedSetRef<'a> {
     }
 
     /// Number of members up to this score and member, which need not exist.
-    pub fn count_until(self, score: f64, member: &[u8]) -> usize {
+    pub(crate) fn count_until(self, score: f64, member: &[u8]) -> usize {
         match self {
             Self::Packed(_) => {
                 let is_before =

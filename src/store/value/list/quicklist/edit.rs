@@ -18,7 +18,7 @@ const RANGES_MAX: usize = 1024;
 
 /// One instruction of an edit. Its numbers count elements.
 #[derive(Clone, Copy, Debug)]
-pub enum EditStep<'a> {
+pub(crate) enum EditStep<'a> {
     /// Drop this much of the copy.
     Skip(usize),
     /// Keep this much of the copy.
@@ -195,7 +195,7 @@ impl QuickList {
     }
 
     /// Ends a tracker, and forgets the changes that were not sent.
-    pub fn stop_tracking(&mut self, tracker: Tracker) {
+    pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
         let Some(states) = &mut self.trackers.0 else { return };
         states[tracker as usize] = None;
         if states.iter().all(Option::is_none) {
@@ -204,7 +204,7 @@ impl QuickList {
     }
 
     /// The current tracker with this purpose, if there is one.
-    pub fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
+    pub(crate) fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
         Some(self.trackers.0.as_ref()?[tracker as usize].as_ref()?.id)
     }
 
@@ -220,7 +220,7 @@ impl QuickList {
 
     /// Number of chunks that a copy lacks, plus one if it has elements to drop. `None` if the tracker does not track
     /// this list.
-    pub fn changed_len(&self, id: TrackerId) -> Option<usize> {
+    pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
         let copy = self.trackers.0.as_ref()?.iter().flatten().find(|copy| copy.id == id)?;
         let kept_chunks: usize = copy.kept.iter().map(|kept| kept.chunks.len()).sum();
         let kept_elements: usize = copy.kept.iter().map(|kept| kept.elements).sum();
@@ -230,7 +230,7 @@ impl QuickList {
     /// Passes the steps of the next edit to `visit`, with about `bytes` of new chunks at most. Elements behind the last
     /// step are dropped. Returns the length of the copy before this edit, or `None` if the tracker does not track this
     /// list.
-    pub fn take_edit(
+    pub(crate) fn take_edit(
         &mut self,
         id: TrackerId,
         mut bytes: usize,
@@ -256,7 +256,7 @@ impl QuickList {
 
     /// Starts applying an edit. Returns `None`, and changes nothing, if the list has another length than the
     /// source expects.
-    pub fn begin_edit(&mut self, old_len: usize) -> Option<EditApplier<'_>> {
+    pub(crate) fn begin_edit(&mut self, old_len: usize) -> Option<EditApplier<'_>> {
         (self.len == old_len).then_some(EditApplier { list: self, position: 0 })
     }
 
@@ -278,7 +278,7 @@ impl QuickList {
 
 /// Applies an edit in place.
 #[derive(Debug)]
-pub struct EditApplier<'q> {
+pub(crate) struct EditApplier<'q> {
     list: &'q mut QuickList,
     /// Number of elements that are up to date.
     position: usize,
@@ -286,7 +286,7 @@ pub struct EditApplier<'q> {
 
 impl EditApplier<'_> {
     /// Drops the next `count` elements. Returns false if there are fewer.
-    pub fn skip(&mut self, count: usize) -> bool {
+    pub(crate) fn skip(&mut self, count: usize) -> bool {
         let fits = count <= self.list.len - self.position;
         if fits {
             self.list.remove_range(self.position, count);
@@ -295,14 +295,14 @@ impl EditApplier<'_> {
     }
 
     /// Keeps the next `count` elements. Returns false if there are fewer.
-    pub fn keep(&mut self, count: usize) -> bool {
+    pub(crate) fn keep(&mut self, count: usize) -> bool {
         let fits = count <= self.list.len - self.position;
         self.position += if fits { count } else { 0 };
         fits
     }
 
     /// Number of elements in the next `count` chunks; `None` if there are fewer chunks.
-    pub fn elements_of_chunks(&mut self, count: usize) -> Option<usize> {
+    pub(crate) fn elements_of_chunks(&mut self, count: usize) -> Option<usize> {
         let first = self.list.boundary(self.position);
         if count > self.list.chunks.len() - first {
             return None;
@@ -311,7 +311,7 @@ impl EditApplier<'_> {
     }
 
     /// Inserts the elements of a listpack, as one chunk.
-    pub fn add(&mut self, pack: PackBuf) {
+    pub(crate) fn add(&mut self, pack: PackBuf) {
         let number = self.list.boundary(self.position);
         let before = self.list.len;
         self.list.put_chunk(number, ListChunk::of(pack));
@@ -319,7 +319,7 @@ impl EditApplier<'_> {
     }
 
     /// Drops the elements behind the last step.
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         self.list.remove_range(self.position, usize::MAX);
     }
 }

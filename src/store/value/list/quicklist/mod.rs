@@ -8,7 +8,7 @@
 
 mod edit;
 
-pub use crate::value::list::quicklist::edit::{EditApplier, EditStep};
+pub(crate) use crate::value::list::quicklist::edit::{EditApplier, EditStep};
 
 use super::{ChunkLimit, ListEnd, remove_from, take_end};
 use crate::cpu;
@@ -81,12 +81,12 @@ impl QuickList {
     }
 
     /// Appends a listpack as a chunk. An empty one is ignored.
-    pub fn push_chunk(&mut self, pack: PackBuf) {
+    pub(crate) fn push_chunk(&mut self, pack: PackBuf) {
         self.put_chunk(self.chunks.len(), ListChunk::of(pack));
     }
 
     /// The listpacks in order.
-    pub fn packs(&self) -> impl Iterator<Item = Pack<'_>> {
+    pub(crate) fn packs(&self) -> impl Iterator<Item = Pack<'_>> {
         self.chunks.iter().map(|chunk| chunk.pack.as_pack())
     }
 

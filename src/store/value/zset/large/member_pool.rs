@@ -28,7 +28,7 @@ struct ScoredMember {
 
 /// Members with their scores, addressed by number.
 #[derive(Debug)]
-pub struct MemberPool {
+pub(crate) struct MemberPool {
     /// All pages but the last are full; none is empty.
     pages: Vec<Vec<ScoredMember>>,
     /// Heap memory of pages and long members.
@@ -67,18 +67,18 @@ impl MemberPool {
 
     /// Number of members.
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.places() - self.vacant
     }
 
     /// Whether the members have exactly the numbers below [`len`](Self::len).
     #[inline]
-    pub fn is_dense(&self) -> bool {
+    pub(crate) fn is_dense(&self) -> bool {
         self.vacant == 0
     }
 
     /// Heap memory of the pool.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.bytes + size_class(self.pages.capacity() * size_of::<Vec<ScoredMember>>())
     }
 
@@ -97,29 +97,29 @@ impl MemberPool {
     /// # Panics
     /// This and the functions below panic if no member has this number. Tree and index hold only valid numbers.
     #[inline]
-    pub fn text(&self, id: u32) -> &[u8] {
+    pub(crate) fn text(&self, id: u32) -> &[u8] {
         &self.at(id).text
     }
 
     /// The score of a member.
     #[inline]
-    pub fn score(&self, id: u32) -> f64 {
+    pub(crate) fn score(&self, id: u32) -> f64 {
         self.at(id).score
     }
 
     #[inline]
-    pub fn prefetch(&self, id: u32) {
+    pub(crate) fn prefetch(&self, id: u32) {
         cpu::prefetch_start(self.at(id));
     }
 
     /// Sets the score of a member. The caller updates the tree.
     #[inline]
-    pub fn set_score(&mut self, id: u32, score: f64) {
+    pub(crate) fn set_score(&mut self, id: u32, score: f64) {
         self.at_mut(id).score = score;
     }
 
     /// Adds a member and returns its number.
-    pub fn insert(&mut self, text: SmallBytes, score: f64) -> u32 {
+    pub(crate) fn insert(&mut self, text: SmallBytes, score: f64) -> u32 {
         self.bytes += text.heap_bytes();
         let member = ScoredMember { text, score };
         if self.first_vacant != NONE {
@@ -157,7 +157,7 @@ impl MemberPool {
     }
 
     /// Removes a member. Its slot becomes vacant, or is freed at the end.
-    pub fn remove(&mut self, id: u32) -> (SmallBytes, f64) {
+    pub(crate) fn remove(&mut self, id: u32) -> (SmallBytes, f64) {
         let next = self.first_vacant;
         if next != NONE {
             let (_, behind) = self.link(next);
@@ -173,12 +173,12 @@ impl MemberPool {
     }
 
     /// If too many slots are vacant: the number of the last member, and a vacant slot for it.
-    pub fn next_compaction(&self) -> Option<(u32, u32)> {
+    pub(crate) fn next_compaction(&self) -> Option<(u32, u32)> {
         (self.vacant > VACANT_MIN + self.len() / 2).then(|| ((self.places() - 1) as u32, self.first_vacant))
     }
 
     /// Moves the last member to a vacant slot.
-    pub fn move_last(&mut self, to: u32) {
+    pub(crate) fn move_last(&mut self, to: u32) {
         self.unlink(to);
         if let Some(member) = self.pop() {
             *self.at_mut(to) = member;
@@ -237,7 +237,7 @@ impl MemberPool {
 
     /// Recounts all sums and checks the list of vacant slots.
     #[cfg(test)]
-    pub fn validate(&self) {
+    pub(crate) fn validate(&self) {
         for (number, page) in self.pages.iter().enumerate() {
             let is_last = number + 1 == self.pages.len();
             assert!(page.len() == PAGE_MEMBERS || is_last && !page.is_empty());

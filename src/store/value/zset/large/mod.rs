@@ -79,7 +79,7 @@ impl LargeSortedSet {
     }
 
     /// Sets the score of a member.
-    pub fn set_score(&mut self, id: MemberId, score: f64) {
+    pub(crate) fn set_score(&mut self, id: MemberId, score: f64) {
         self.dirty_elements.mark_dirty(self.members.text(id.0));
         self.tree.rescore(&mut self.members, id.0, score);
     }
@@ -123,18 +123,18 @@ impl LargeSortedSet {
     }
 
     /// Number of members for whose score `before` holds. It must hold for the lowest scores only.
-    pub fn count_scores(&self, before: impl Fn(f64) -> bool) -> usize {
+    pub(crate) fn count_scores(&self, before: impl Fn(f64) -> bool) -> usize {
         self.tree.count_before(|score, _| before(score))
     }
 
     /// Number of members up to this score and member, which need not exist.
-    pub fn count_until(&self, score: f64, member: &[u8]) -> usize {
+    pub(crate) fn count_until(&self, score: f64, member: &[u8]) -> usize {
         let is_before = |other: f64, id: u32| other == score && self.members.text(id) <= member;
         self.tree.count_before(|other, id| other < score || is_before(other, id))
     }
 
     /// Number of members for which `before` holds. It must hold for the first members only.
-    pub fn count_members(&self, before: impl Fn(&[u8]) -> bool) -> usize {
+    pub(crate) fn count_members(&self, before: impl Fn(&[u8]) -> bool) -> usize {
         self.tree.count_before(|_, id| before(self.members.text(id)))
     }
 

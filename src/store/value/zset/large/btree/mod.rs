@@ -26,7 +26,7 @@ const LINE_NUMBERS: usize = 16;
 
 /// Position in the order.
 #[derive(Clone, Copy, Debug)]
-pub struct ScoreKey<'a> {
+pub(crate) struct ScoreKey<'a> {
     pub score: f64,
     pub member: &'a [u8],
 }
@@ -51,7 +51,7 @@ enum ScoreTreeNode {
 
 /// The order of a large sorted set.
 #[derive(Clone, Debug, Default)]
-pub struct ScoreTree {
+pub(crate) struct ScoreTree {
     root: ScoreTreeNode,
     len: usize,
     node_counts: NodeCounts,
@@ -235,18 +235,18 @@ impl ScoreTreeNode {
 impl ScoreTree {
     /// Number of entries.
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Heap memory of the nodes.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.node_counts.leaves * size_class(size_of::<Leaf>())
             + self.node_counts.inners * size_class(size_of::<Inner>())
     }
 
     /// Inserts member `id`, which must be in `members` and not in the tree.
-    pub fn insert(&mut self, members: &MemberPool, id: u32) {
+    pub(crate) fn insert(&mut self, members: &MemberPool, id: u32) {
         let key = ScoreKey { score: members.score(id), member: members.text(id) };
         if let Some(right) = self.root.insert(members, key, id, true, &mut self.node_counts) {
             let mut top = Inner::boxed();
@@ -259,7 +259,7 @@ impl ScoreTree {
     }
 
     /// Removes member `id`, whose score in `members` must be the one in the tree.
-    pub fn remove(&mut self, members: &MemberPool, id: u32) {
+    pub(crate) fn remove(&mut self, members: &MemberPool, id: u32) {
         self.remove_or_update(members, id, None);
     }
 
@@ -290,7 +290,7 @@ impl ScoreTree {
     }
 
     /// Sets the score of member `id`, both in the tree and in `members`.
-    pub fn rescore(&mut self, members: &mut MemberPool, id: u32, score: f64) {
+    pub(crate) fn rescore(&mut self, members: &mut MemberPool, id: u32, score: f64) {
         let change = self.remove_or_update(members, id, Some(score));
         members.set_score(id, score);
         if change == ScoreChange::Removed {
@@ -299,7 +299,7 @@ impl ScoreTree {
     }
 
     /// Replaces the number `old` of a member by `new`. `members` must still have it at `old`.
-    pub fn renumber(&mut self, members: &MemberPool, old: u32, new: u32) {
+    pub(crate) fn renumber(&mut self, members: &MemberPool, old: u32, new: u32) {
         let key = ScoreKey { score: members.score(old), member: members.text(old) };
         let mut node = &mut self.root;
         loop {
@@ -324,7 +324,7 @@ impl ScoreTree {
     }
 
     /// Number of entries before member `id`.
-    pub fn rank(&self, members: &MemberPool, id: u32) -> usize {
+    pub(crate) fn rank(&self, members: &MemberPool, id: u32) -> usize {
         let key = ScoreKey { score: members.score(id), member: members.text(id) };
         let mut node = &self.root;
         let mut rank = 0;
@@ -345,7 +345,7 @@ impl ScoreTree {
     }
 
     /// Number of entries for which `before` holds. It must hold for the first ones only.
-    pub fn count_before(&self, before: impl Fn(f64, u32) -> bool) -> usize {
+    pub(crate) fn count_before(&self, before: impl Fn(f64, u32) -> bool) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
         loop {
@@ -369,7 +369,7 @@ impl ScoreTree {
 
     /// The leaf that holds the entry of this rank, as scores and numbers, and the entry's index there.
     #[inline]
-    pub fn select(&self, mut rank: usize) -> Option<(&[f64], &[u32], usize)> {
+    pub(crate) fn select(&self, mut rank: usize) -> Option<(&[f64], &[u32], usize)> {
         let mut node = &self.root;
         loop {
             match node {
@@ -396,7 +396,7 @@ impl ScoreTree {
     }
 
     #[cfg(test)]
-    pub fn validate(&self, members: &MemberPool) {
+    pub(crate) fn validate(&self, members: &MemberPool) {
         let mut entries = Vec::new();
         let mut node_counts = NodeCounts::default();
         let count = self.root.validate(&mut entries, &mut node_counts);

@@ -1,12 +1,14 @@
 //! Integers and doubles: parsing and formatting as Redis does.
 //!
 //! Parsing is strict: the whole text must be a number, and nothing is trimmed. No function allocates. The
-//! extended-precision arithmetic of INCRBYFLOAT is in [`crate::long_double`].
+//! extended-precision arithmetic of INCRBYFLOAT is in [`long_double`].
+
+pub mod long_double;
 
 /// Longest text of an `i64`: a sign and 19 digits.
 const INTEGER_TEXT_MAX: usize = 20;
 /// Longest text that is parsed as a double: the size of Redis's buffer.
-pub const DOUBLE_TEXT_MAX: usize = 5 * 1024;
+pub(crate) const DOUBLE_TEXT_MAX: usize = 5 * 1024;
 /// Longest text of a double: sign, 17 digits, point, and either 7 zeros or an exponent of 5 bytes.
 const DOUBLE_BUFFER: usize = 32;
 /// Most digits of a double's shortest representation.
