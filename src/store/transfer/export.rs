@@ -219,6 +219,9 @@ impl SlotExport {
             let next = db.encoder().export_part(&key, from, now_ms, out);
             self.partial_send =
                 next.map(|from| PartialSend { key: name.clone(), from: Some(from), has_changed });
+            if self.partial_send.is_none() {
+                self.keep_dirty_if_incomplete(db, &key, now_ms);
+            }
             let tracked_max = if has_changed { TRACKED_CHANGING_MAX } else { TRACKED_COLLECTIONS_MAX };
             if self.partial_send.is_none()
                 && self.tracked.len() > tracked_max
@@ -239,6 +242,20 @@ impl SlotExport {
         let key = keyspace.map_of(self.database).key(&self.last_checked);
         if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
             db.encoder().export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
+            // The next parts bring the rest of a collection that is being sent.
+            if self.partial_send.as_ref().is_none_or(|partial| partial.key != self.last_checked) {
+                self.keep_dirty_if_incomplete(db, &key, now_ms);
+            }
+        }
+    }
+
+    /// Makes a tracked collection dirty if the target lacks some of its elements. Only dirty keys keep a copy from ending,
+    /// and a tracker may also have recorded elements that a command has visited without a change.
+    fn keep_dirty_if_incomplete(&self, db: &mut Db, key: &Key<'_>, now_ms: u64) {
+        let Some(&tracker) = self.tracked.get(key.bytes) else { return };
+        let Some(&(_, set)) = self.dirty_keys.iter().find(|(shard, _)| *shard == key.shard) else { return };
+        if db.encoder().changed_elements(key, tracker, now_ms).is_some_and(|left| left > 0) {
+            db.observers_mut().put_back_dirty_key(set, key.bytes);
         }
     }
 

@@ -336,7 +336,7 @@ pub(crate) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
         let index = rng.below(MEMBERS) as i64;
         let choice = rng.below(20);
         edit(source, "list", |list: &mut List| match choice {
-            0 => list.set(index, &text, &thresholds),
+            0 => list.set(index as i64, &text, &thresholds),
             1..10 => list.take(end, &thresholds, |_| ()),
             _ => {
                 list.push(end, std::iter::once(&text[..]), &thresholds);
@@ -513,6 +513,47 @@ fn permanent_writes_do_not_restart_the_transfer() {
         send_all(&mut export, &mut import, &source, &target, START_MS);
         let slots = migrating_slots();
         assert!(entries(&source, &slots) == entries(&target, &slots), "seed {seed}: they differ");
+        export.end(&source);
+    }
+}
+
+#[test]
+fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
+    const ELEMENTS: usize = 800;
+    const ELEMENT: &[u8] = &[b'e'; 4_000];
+    let thresholds = Thresholds::default();
+    let remove_absent = |list: &mut List| list.remove(b"absent", ListEnd::Left, usize::MAX, &thresholds) > 0;
+    let rewrite_all = |list: &mut List| {
+        for index in 0..ELEMENTS {
+            list.set(index, ELEMENT, &thresholds);
+        }
+        false
+    };
+    let idle_edits: [&dyn Fn(&mut List) -> bool; 2] = [&remove_absent, &rewrite_all];
+    for (idle_edit, steps) in idle_edits.into_iter().flat_map(|edit| [10, 30, 50, 70].map(|steps| (edit, steps))) {
+        let source = keyspace(0, Policy::AllkeysLru, 1);
+        let target = keyspace(0, Policy::AllkeysLru, 2);
+        // While the scan sends one list, it also sends the changes of the other.
+        let kinds = ["first", "second"];
+        for kind in kinds {
+            edit(&source, kind, |list: &mut List| {
+                list.push(ListEnd::Right, std::iter::repeat_n(ELEMENT, ELEMENTS), &thresholds);
+                true
+            });
+        }
+        let slots = migrating_slots();
+        let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
+        let mut import = SlotImport::begin(&target, &slots);
+        let mut buffer = SendBuffer::default();
+        scan_until(&mut export, &source, &mut buffer, |step| step == steps);
+        let mut frame = Vec::new();
+        buffer.fill(&mut frame, usize::MAX);
+        super::deliver(&mut import, &target, &frame, START_MS).expect("the records are valid");
+        for kind in kinds {
+            edit(&source, kind, idle_edit);
+        }
+        send_all(&mut export, &mut import, &source, &target, START_MS);
+        assert!(entries(&target, &slots) == entries(&source, &slots), "the copy differs after {steps} steps");
         export.end(&source);
     }
 }

@@ -312,12 +312,17 @@ impl QuickList {
         let mut number = if from == ListEnd::Left { 0 } else { left.wrapping_sub(1) };
         while left > 0 && removed < count {
             left -= 1;
-            let here = self.edit_chunk(number, |chunk| {
+            // An edit counts as a change of the chunk, which would then be sent to the replicas.
+            let has_match = self.chunks.get(number).is_some_and(|chunk| {
+                let pack = chunk.pack.as_pack();
+                pack.first().is_some_and(|first| pack.find(first, text, 0).is_some())
+            });
+            let remove_matches = |chunk: &mut ListChunk| {
                 let here = remove_from(&mut chunk.pack, wanted, from, count - removed);
                 chunk.count -= here as u32;
                 here
-            });
-            let here = here.unwrap_or(0);
+            };
+            let here = if has_match { self.edit_chunk(number, remove_matches).unwrap_or(0) } else { 0 };
             removed += here;
             self.len -= here;
             let gone = here > 0 && self.drop_if_empty(number);
