@@ -5,6 +5,7 @@ mod allocations;
 mod bitmaps;
 mod blocking;
 mod connection;
+mod counters;
 mod dump;
 mod expiry;
 mod fill_leases;

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! policy     the maxmemory policies        fifo    one queue of entries
-//! s3fifo     the algorithm behind most     ghost   fingerprints of evicted keys
+//! s3fifo     the policies LRU and LFU      ghost   fingerprints of evicted keys
 //! decisions  its choices, without queues   pinned  keys with the rule EVICT no
 //! state      the evictable entries         victims chooses and removes them
 //! ```

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! index        entry handles ordered by expiration time
-//! active       removes expired keys in the background
+//! active       removes expired keys and hash fields in the background
 //! stale        entries that stay for a stale window after their TTL
-//! hash_fields  expirations of hash fields
+//! hash_fields  the index of hashes whose fields expire
 //! handle_set   a small set of entry handles
 //! ```
 

@@ -33,7 +33,7 @@
 //! ];
 //! ```
 //! Texts (`summary`, `complexity`, history) are full sentences in our own words. Names and numbers are
-//! Redis's, and `tests/commands/oracle` checks them. `admin::introspect::help_row` makes a container's
+//! Redis's, and `tests/commands/oracle` checks the arity, flags and keys. `admin::introspect::help_row` makes a container's
 //! HELP.
 //!
 //! This module never looks at a request: `keys` and `registry` apply a spec to arguments.

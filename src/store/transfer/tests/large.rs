@@ -530,7 +530,9 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
         false
     };
     let idle_edits: [&dyn Fn(&mut List) -> bool; 2] = [&remove_absent, &rewrite_all];
-    for (idle_edit, steps) in idle_edits.into_iter().flat_map(|edit| [10, 30, 50, 70].map(|steps| (edit, steps))) {
+    for (idle_edit, steps) in
+        idle_edits.into_iter().flat_map(|edit| [10, 30, 50, 70].map(|steps| (edit, steps)))
+    {
         let source = keyspace(0, Policy::AllkeysLru, 1);
         let target = keyspace(0, Policy::AllkeysLru, 2);
         // While the scan sends one list, it also sends the changes of the other.
