@@ -336,7 +336,7 @@ pub(crate) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
         let index = rng.below(MEMBERS) as i64;
         let choice = rng.below(20);
         edit(source, "list", |list: &mut List| match choice {
-            0 => list.set(index as i64, &text, &thresholds),
+            0 => list.set(index, &text, &thresholds),
             1..10 => list.take(end, &thresholds, |_| ()),
             _ => {
                 list.push(end, std::iter::once(&text[..]), &thresholds);
@@ -525,7 +525,7 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
     let remove_absent = |list: &mut List| list.remove(b"absent", ListEnd::Left, usize::MAX, &thresholds) > 0;
     let rewrite_all = |list: &mut List| {
         for index in 0..ELEMENTS {
-            list.set(index, ELEMENT, &thresholds);
+            list.set(index as i64, ELEMENT, &thresholds);
         }
         false
     };
