@@ -38,9 +38,11 @@ fn a_node_is_ready_with_its_share() {
     let row = |part: &str| status.lines().rfind(|line| line.contains(part)).unwrap_or_default().split("  ");
     let cells = |part: &str| row(part).map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>();
     let names = cells("address");
-    let own = cells("*");
-    let cell = |name: &str| own[names.iter().position(|other| *other == name).expect("a column")];
-    assert!(cell("copies").parse::<usize>().is_ok() && cell("lag").ends_with(" s"), "{status}");
+    let own = cells(&cluster.address(joined).to_string());
+    // Empty cells are left out, so the columns are counted from the right.
+    assert!(names.ends_with(&["copies", "id"]), "{status}");
+    let copies = own.iter().rev().nth(1).expect("a row of the new node");
+    assert!(copies.replace(',', "").parse::<usize>().is_ok_and(|copies| copies > 0), "{status}");
     assert!(status.contains("1 of each slot, 0 slots have fewer in sync"), "{status}");
 
     // All slots of a leaving node are about to arrive at the others, which stay ready.

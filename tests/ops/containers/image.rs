@@ -5,9 +5,9 @@ use super::support::docker::{Engine, IMAGE, with_engine};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 
-/// Largest size of the image in bytes. The usual binary of the tests has debug assertions and little optimisation, so
-/// it is a third larger than a release build.
-const IMAGE_BYTES_MAX: u64 = BUSYBOX_BYTES + if cfg!(debug_assertions) { 36_000_000 } else { 30_000_000 };
+/// Largest size of the image in bytes. The profiles `checks` and `release` leave many crates unoptimized, so their binaries are
+/// about half as large again as the published one.
+const IMAGE_BYTES_MAX: u64 = BUSYBOX_BYTES + 42_000_000;
 const BUSYBOX_BYTES: u64 = 2_000_000;
 
 /// A container on its own network. Both are removed with this value.
