@@ -13,6 +13,8 @@ use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Backlog, Keyspace, OutOfMemory};
 
+use crate::support::server::{Server, wait_until};
+
 const NOW_MS: u64 = 1_800_000_000_000;
 const LONGEST: usize = 60_000;
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -187,7 +189,7 @@ fn payload_bytes(keyspace: &Keyspace) -> usize {
         let key = keyspace.shard_map().key(key.as_bytes());
         let shard = keyspace.lock(key.shard);
         let found =
-            shard.dbs().find_map(|(_, db)| Some(db.string(db.peek(&key)?).len() + key.bytes.len() + 13));
+            shard.dbs().find_map(|(_, db)| Some(db.string(db.peek(&key)?)?.len() + key.bytes.len() + 13));
         found.unwrap_or(0)
     };
     (0..1_000_000).map(bytes).sum()
@@ -237,4 +239,41 @@ fn overhead_per_entry_is_as_documented() {
         println!("{entries} entries of {value_bytes} bytes: {bytes:.2} bytes beside key and value");
         assert!(bytes < most, "{bytes:.2} bytes beside key and value of {value_bytes} bytes");
     }
+}
+
+#[test]
+fn entries_of_mixed_sizes_fill_a_small_limit() {
+    const LIMIT_BYTES: usize = 16 << 20;
+    // Key, header and index of an entry.
+    const KEY_BYTES: usize = 28;
+    let limit = LIMIT_BYTES.to_string();
+    let server = Server::start(&["--maxmemory", &limit, "--threads", "2", "--compression", "no"]);
+    let mut client = server.connect();
+    let mut rng = Rng::seeded(7);
+    let value = vec![b'v'; LONGEST];
+    let mut written_bytes = 0;
+    let mut keys = 0;
+    wait_until("entries fill 88 % of maxmemory", || {
+        const BATCH: usize = 100;
+        // Free cells appear only after evictions, so the first round replaces all keys twice.
+        let end_bytes = (written_bytes + LIMIT_BYTES / 4).max(3 * LIMIT_BYTES);
+        while written_bytes < end_bytes {
+            for _ in 0..BATCH {
+                // Each doubling from 60 bytes to 15 KB is equally likely.
+                let length = (60.0 * (rng.below(8000) as f64 / 1000.0).exp2()) as usize;
+                let key = format!("{length:05}{keys:06}");
+                client.send(&[b"SET".as_slice(), key.as_bytes(), &value[..length]]);
+                written_bytes += length;
+                keys += 1;
+            }
+            for _ in 0..BATCH {
+                client.expect("OK");
+            }
+        }
+        let mut held_bytes = 0;
+        for key in client.line("KEYS *").items() {
+            held_bytes += key.text()[..5].parse::<usize>().expect("a length") + KEY_BYTES;
+        }
+        held_bytes * 100 >= LIMIT_BYTES * 88
+    });
 }

@@ -52,7 +52,12 @@ impl OperatingSystem for Linux {
     }
 
     fn resident_bytes(&self) -> u64 {
-        read_to_string("/proc/self/status").ok().and_then(|text| field_bytes(&text, "VmRSS:")).unwrap_or(0)
+        status_bytes("VmRSS:").unwrap_or(0)
+    }
+
+    fn anonymous_bytes(&self) -> u64 {
+        // Sandboxes such as gVisor may lack this line.
+        status_bytes("RssAnon:").unwrap_or_else(|| self.resident_bytes())
     }
 
     fn cpu_seconds(&self) -> CpuSeconds {
@@ -132,6 +137,11 @@ fn limit_on_path(root: &Path, path: &str, file: &str) -> Option<u64> {
             return tightest;
         }
     }
+}
+
+/// A size in the status of this process.
+fn status_bytes(field: &str) -> Option<u64> {
+    field_bytes(&read_to_string("/proc/self/status").ok()?, field)
 }
 
 /// The size in a line such as `MemTotal:  2048 kB`.

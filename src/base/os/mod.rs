@@ -58,6 +58,12 @@ pub trait OperatingSystem {
     /// Resident memory of this process.
     fn resident_bytes(&self) -> u64;
 
+    /// Resident memory without the pages of the program's file, which the system may load and drop at any time. It is all
+    /// resident memory if the system does not tell them apart.
+    fn anonymous_bytes(&self) -> u64 {
+        self.resident_bytes()
+    }
+
     /// CPU time of all threads since the start.
     fn cpu_seconds(&self) -> CpuSeconds;
 
@@ -127,6 +133,7 @@ mod tests {
         for system in [&OS as &dyn OperatingSystem, &Portable] {
             let physical_bytes = system.physical_bytes().expect("the size of the memory");
             assert!((HELD_BYTES..physical_bytes).contains(&system.resident_bytes()));
+            assert!((HELD_BYTES..physical_bytes).contains(&system.anonymous_bytes()));
             assert!(system.available_bytes().is_some_and(|bytes| (1..physical_bytes).contains(&bytes)));
             assert!((3..system.max_fds()).contains(&system.open_fds()));
             assert!(clock_gettime(system.boot_clock()).tv_sec > 0);

@@ -3,7 +3,8 @@
 //! `maxmemory` limits the counted size of the data. Fragmentation, allocator metadata, client buffers and scripts
 //! come on top, and a container is killed for the sum. So resident memory may grow by `maxmemory`,
 //! 1/`ALLOWANCE_DIVISOR` of it and `ALLOWANCE_BYTES`. Beyond that target, the reserve grows and the store
-//! evicts keys.
+//! evicts keys. Neither the pages of the program's file nor the start of its threads count as growth. Together they
+//! would use up the allowance, and a small cache would lose an eighth of its keys.
 //!
 //! A new limit starts with 1/`RESERVED_INITIAL_DIVISOR` of it reserved, because fragmentation only shows after
 //! evictions. The reserve shrinks once the store is full and resident memory is below its target. Without it,
@@ -30,6 +31,10 @@ use larder_store::keyspace::Keyspace;
 const ALLOWANCE_DIVISOR: u64 = 32;
 /// and by this constant.
 const ALLOWANCE_BYTES: u64 = 4 << 20;
+/// The first adjustments measure the memory of the empty server. The first one precedes the start of the workers.
+const BASELINE_ADJUSTMENTS: u64 = 2;
+/// The server counts as empty while its data and clients have less memory than this.
+const EMPTY_BYTES_MAX: u64 = 1 << 20;
 /// Smaller limits have no reserve: they are negligible beside the program itself.
 const LIMIT_MIN_BYTES: u64 = 8 << 20;
 /// Maximum reserve, as a part of `maxmemory`.
@@ -56,6 +61,8 @@ const TURNOVER_DIVISOR: u64 = 8;
 #[derive(Debug)]
 pub struct MemoryHeadroom {
     baseline_bytes: u64,
+    /// The anonymous memory of the empty server, from which growth is measured.
+    empty_bytes: AtomicU64,
     /// The part of the reserve for clients. It changes under the lock of `last`.
     client_bytes: AtomicU64,
     /// The bytes of large writes since their last check.
@@ -65,6 +72,8 @@ pub struct MemoryHeadroom {
 
 #[derive(Debug, Default)]
 struct LastAdjustment {
+    /// Adjustments since the start.
+    count: u64,
     limit_bytes: u64,
     /// Evicted keys since the start.
     evicted: u64,
@@ -77,6 +86,7 @@ impl MemoryHeadroom {
     pub(crate) fn with_current_baseline() -> Self {
         Self {
             baseline_bytes: OS.resident_bytes(),
+            empty_bytes: AtomicU64::new(OS.anonymous_bytes()),
             client_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
             last: Mutex::default(),
@@ -95,6 +105,11 @@ impl MemoryHeadroom {
         let Some(removals) = keyspace.removals_unless_busy() else { return 0 };
         keyspace.balance_roles();
         let mut last = self.last.lock();
+        last.count += 1;
+        // The second adjustment may be late. The memory of data and clients must not become part of the baseline then.
+        if last.count <= BASELINE_ADJUSTMENTS && keyspace.used_bytes() + client_bytes < EMPTY_BYTES_MAX {
+            self.empty_bytes.store(OS.anonymous_bytes(), Ordering::Relaxed);
+        }
         let limit_bytes = keyspace.limit_bytes();
         let is_new = std::mem::replace(&mut last.limit_bytes, limit_bytes) != limit_bytes;
         let recent_bytes = self.client_bytes.load(Ordering::Relaxed);
@@ -106,8 +121,7 @@ impl MemoryHeadroom {
         let kept_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes);
         let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
         // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
-        let grown_bytes =
-            OS.resident_bytes().saturating_sub(self.baseline_bytes) + (client_bytes - needed_bytes);
+        let grown_bytes = self.grown_bytes() + (client_bytes - needed_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
         let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
@@ -145,14 +159,18 @@ impl MemoryHeadroom {
             return;
         }
         self.written_bytes.store(0, Ordering::Relaxed);
-        let grown_bytes = OS.resident_bytes().saturating_sub(self.baseline_bytes);
         // A purge changes the allocator's settings for a moment, so it must not overlap with an adjustment.
-        if grown_bytes > limit_bytes.saturating_add(step_bytes)
+        if self.grown_bytes() > limit_bytes.saturating_add(step_bytes)
             && let Some(_alone) = self.last.try_lock()
         {
             // After a failure the pages return a little later.
             let _ = allocator::purge();
         }
+    }
+
+    /// The growth of resident memory since the server was empty.
+    fn grown_bytes(&self) -> u64 {
+        OS.anonymous_bytes().saturating_sub(self.empty_bytes.load(Ordering::Relaxed))
     }
 
     fn set_client_bytes(&self, last: &mut LastAdjustment, bytes: u64) {

@@ -6,10 +6,10 @@
 //! therefore pay four bytes for a reference, and all code is bounds-checked and safe.
 //!
 //! Free cells in many classes add up in a small cache with mixed sizes. Three rules limit them: a new block is
-//! at most an eighth of its class's total size. An entry may use a cell that is up to a sixteenth too large
-//! ([`is_good_fit`]). It then fills a free cell of a neighbouring class before new memory is touched, and small
-//! changes of size need no move. Blocks of the finest classes are allocated only for sizes that are common here.
-//! Otherwise sizes up to 3 % apart share a class, because hundreds of half-empty blocks would cost more.
+//! about an eighth of its class's total size at most, and its cells leave little of it unused. An entry may use a cell
+//! that is up to a sixteenth too large ([`is_good_fit`]). It then fills a free cell of a neighbouring class before new
+//! memory is touched, and small changes of size need no move. Blocks of the finest classes are allocated only for sizes
+//! that are common here. Otherwise sizes up to 6 % apart share a class, because hundreds of half-empty blocks would cost more.
 //!
 //! Invariants: a block holds cells of one class, and `live` counts its used cells. Every block with a free cell is
 //! in its class's `partial` list exactly once, except a retired block, which is being emptied. A class's `free`
@@ -21,9 +21,11 @@ use larder_base::rng::Rng;
 
 /// Size of the largest block. Blocks of half this size cost a byte more for each entry of 1 KB, in their unusable ends.
 const BLOCK_BYTES: usize = 512 * 1024;
-/// Size of the smallest block, and the least number of cells in a block.
+/// Size of the smallest block. Smaller ones would only move the waste into the general allocator's pages.
 const BLOCK_BYTES_MIN: usize = 4096;
-const CELLS_MIN: usize = 4;
+/// A block with fewer cells, or below `LARGE_BLOCK_BYTES`, grows until its unusable end is at most this share of it.
+const FEW_CELLS: usize = 8;
+const END_SHARE: usize = 32;
 /// A new block has the total size of the class's blocks divided by this.
 const CLASS_SHARE: usize = 8;
 /// The same for blocks above this size. They must fit into the free cells that a full cache may have, or defragmentation
@@ -45,14 +47,15 @@ const PAGE_BYTES: usize = 4096;
 const NEIGHBOUR_CLASSES_MAX: usize = 32;
 /// A size is common if its class holds at least this share of all memory, or this many bytes.
 const COMMON_SHARE: usize = 16;
-const COMMON_BYTES: usize = 512 * 1024;
+const COMMON_BYTES: usize = 1024 * 1024;
 /// Classes for uncommon sizes in each doubling of the size.
-const COARSE_STEPS: usize = 32;
+const COARSE_STEPS: usize = 16;
 const NO_CELL: u16 = u16::MAX;
 const NO_CLASS: u16 = u16::MAX;
 const NOT_PARTIAL: u32 = u32::MAX;
 
-const _: () = assert!(CELLS_MIN * CELL_BYTES_MAX <= BLOCK_BYTES);
+const _: () = assert!(END_SHARE * CELL_BYTES_MAX <= BLOCK_BYTES);
+const _: () = assert!(COARSE_STEPS >= SLACK_SHARE);
 const _: () = assert!(CLASS_COUNT == class_of(CELL_BYTES_MAX) + 1);
 
 pub(crate) const CLASS_COUNT: usize = 1425;
@@ -133,10 +136,18 @@ fn larger_classes(class: usize, bytes: usize) -> impl Iterator<Item = usize> {
         .take_while(move |&class| is_good_fit(class_bytes(class), bytes))
 }
 
-/// A block size between half of `bytes` and `bytes`: the allocator class that leaves the smallest unusable end.
-fn block_bytes_for(cell_bytes: usize, bytes: usize) -> usize {
+/// A block size near `bytes` that leaves a small unusable end. A small block grows by whole pages. A large one shrinks
+/// to the best allocator class above half of `bytes`.
+fn block_bytes_for(cell_bytes: usize, mut bytes: usize) -> usize {
+    if bytes < LARGE_BLOCK_BYTES.max(FEW_CELLS * cell_bytes) {
+        // One page holds four cells of 830 bytes, and a fifth of it would be lost.
+        while bytes % cell_bytes > bytes / END_SHARE {
+            bytes += PAGE_BYTES;
+        }
+        return bytes;
+    }
     let step = bytes / 8;
-    if !step.is_multiple_of(PAGE_BYTES) || bytes / 2 < CELLS_MIN * cell_bytes {
+    if !step.is_multiple_of(PAGE_BYTES) {
         return bytes;
     }
     let waste = |bytes: &usize| (bytes % cell_bytes) * BLOCK_BYTES / bytes;
@@ -507,13 +518,11 @@ impl Arena {
 
     fn add_block(&mut self, class: usize) -> Result<u32, ArenaFull> {
         let cell_bytes = class_bytes(class);
-        let least = (CELLS_MIN * cell_bytes).next_multiple_of(BLOCK_BYTES_MIN);
         let held = self.classes.get(class).map_or(0, |class| class.bytes);
         let share = (held / CLASS_SHARE).min(LARGE_BLOCK_BYTES.max(held / LARGE_BLOCK_SHARE));
         // A handle has only `CELL_BITS` for the number of a cell.
         let most = BLOCK_BYTES.min(cell_bytes << CELL_BITS);
-        let block_bytes =
-            block_bytes_for(cell_bytes, (1 << share.max(1).ilog2()).clamp(least, most.max(least)));
+        let block_bytes = block_bytes_for(cell_bytes, most.min(1 << share.max(BLOCK_BYTES_MIN).ilog2()));
         let block = Block {
             data: Vec::with_capacity(block_bytes),
             cell_bytes: cell_bytes as u16,
