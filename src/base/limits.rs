@@ -48,6 +48,10 @@ pub const READ_BYTES: usize = 128 * 1024;
 pub const READ_MIN_BYTES: usize = 4 * 1024;
 /// Least growth of a connection's own input buffer.
 pub const READ_GROWTH_BYTES: usize = 16 * 1024;
+/// Bytes of a request that must have arrived before it is admitted for a large value. So a length alone reserves nothing.
+pub const ADMISSION_INPUT_MIN_BYTES: usize = 16 * 1024;
+/// Interval at which a request that waits for its admission checks whether the admitted ones have stalled.
+pub const ADMISSION_RETRY_MS: u64 = 500;
 /// Requests of one connection that run before its worker serves others.
 pub const YIELD_AFTER_REQUESTS: usize = 256;
 /// Execution time after which a connection yields to others. It may be exceeded by the requests of one prefetch

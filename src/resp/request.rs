@@ -149,6 +149,12 @@ impl Scanner {
         self.phase != ScanPhase::Start
     }
 
+    /// The length of the bulk string in which the last scan ended; 0 if it ended elsewhere.
+    #[inline]
+    pub fn incomplete_bulk_bytes(&self) -> usize {
+        if self.phase == ScanPhase::Bulk { self.bulk_bytes } else { 0 }
+    }
+
     /// Frees the memory of a large request that is done. The caller no longer needs its arguments.
     #[inline]
     pub fn release_excess(&mut self) {
@@ -512,6 +518,7 @@ mod tests {
         let wanted = |wanted_bytes| Scan::Incomplete { wanted_bytes };
         assert_eq!(scanner.scan(&input, &LIMITS), wanted(1002));
         assert!(scanner.is_inside_request());
+        assert_eq!(scanner.incomplete_bulk_bytes(), 1000);
         input.extend_from_slice(&[b'x'; 1001]);
         assert_eq!(scanner.scan(&input, &LIMITS), wanted(1));
         input[1020] = b'\r';

@@ -11,7 +11,9 @@ const MEGABYTE: usize = 1 << 20;
 
 #[test]
 fn the_largest_clients_are_evicted() {
-    let server = Server::start(&["--maxmemory-clients", "8mb", "--client-output-high-watermark", "0"]);
+    // The unfinished value exceeds `maxmemory`, so it is not admitted.
+    let flags = ["--maxmemory", "64mb", "--maxmemory-clients", "8mb", "--client-output-high-watermark", "0"];
+    let server = Server::start(&flags);
     let mut small = server.connect();
     let value = vec![b'x'; MEGABYTE];
     let set = encode(&[b"SET".as_slice(), b"key", &value]);

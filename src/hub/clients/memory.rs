@@ -3,7 +3,7 @@
 //!
 //! A connection reports its size whenever it waits with a buffer. The workers' periodic checks report the rest, and
 //! the memory that clients share: cached scripts and tracked keys. Those have bounds of their own, because no
-//! eviction of a client frees them.
+//! eviction of a client frees them. Admitted requests have their own bound, too (`admission`), and are not in the sum.
 //!
 //! The eviction of a link from a gateway would fail the requests of all its clients. So the replies of all links together
 //! are limited before they are built, and links are spared until they alone exceed the limit by half.
@@ -124,7 +124,8 @@ impl Clients {
         limit_bytes: u64,
         on_evicted: impl Fn(&Client, usize),
     ) -> bool {
-        let bytes = if client.has(flag::NO_EVICT) { 0 } else { client.memory_bytes() };
+        let own_bytes = client.memory_bytes().saturating_sub(client.admitted_input_bytes());
+        let bytes = if client.has(flag::NO_EVICT) { 0 } else { own_bytes };
         replace_share(&self.memory.total_bytes, &client.counted_bytes, bytes);
         if client.has(flag::LINK) {
             replace_share(&self.memory.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());

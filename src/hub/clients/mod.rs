@@ -6,8 +6,9 @@
 //!
 //! Bound: an outbox never exceeds the output buffer limit of its client's class; a push beyond it disconnects the
 //! client. Locks here are leaves: no lock of another module is taken while one is held. The list of monitors is
-//! locked before their outboxes.
+//! locked before their outboxes, and the queue of admissions before the wakers.
 //!
+//! - [`admission`]: the order in which large values may arrive
 //! - [`blocked`]: clients that wait in blocking commands
 //! - `registry`: all connected clients, MONITOR and CLIENT PAUSE
 //! - `memory`: the memory of all clients, and their eviction
@@ -15,6 +16,7 @@
 //! - [`encoded_message`]: a message for many clients
 //! - [`wake_queue`]: wakes many clients in small steps
 
+pub mod admission;
 pub mod blocked;
 pub(crate) mod encoded_message;
 mod memory;
@@ -194,6 +196,8 @@ pub struct Client {
     pub blocked_bytes: AtomicUsize,
     /// Requests and replies that the gateway holds for it.
     pub gateway_bytes: AtomicUsize,
+    /// The size for which its request is admitted; 0 without an [`admission`].
+    admitted_bytes: AtomicUsize,
     /// The client's share of the sum for `maxmemory-clients`.
     counted_bytes: AtomicUsize,
     /// On a link, the part of that share for unsent replies.
@@ -240,6 +244,7 @@ impl Client {
             prefix_bytes: AtomicUsize::new(0),
             blocked_bytes: AtomicUsize::new(0),
             gateway_bytes: AtomicUsize::new(0),
+            admitted_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use tokio::sync::Notify;
 
+use crate::clients::admission::Admissions;
 use crate::clients::blocked::BlockedClients;
 use crate::clients::memory::ClientMemory;
 use crate::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
@@ -34,6 +35,8 @@ pub struct Clients {
     pub blocked: BlockedClients,
     blocked_count: AtomicUsize,
     pub memory: ClientMemory,
+    /// Requests with large values.
+    pub admissions: Admissions,
     /// Notified when a client disconnects.
     client_left: Notify,
 }
@@ -58,6 +61,7 @@ impl Clients {
             blocked: BlockedClients::default(),
             blocked_count: AtomicUsize::new(0),
             memory: ClientMemory::default(),
+            admissions: Admissions::default(),
             client_left: Notify::new(),
         }
     }

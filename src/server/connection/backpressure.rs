@@ -116,13 +116,15 @@ impl Connection {
     /// evict this client or others.
     #[cold]
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
+        let has_admission = self.update_admission();
         self.publish_input_size();
         self.use_certificate(worker);
         let limit_bytes = worker.state.config().clients_limit_bytes();
         let client = &self.guard.client;
         let is_in_handshake = self.stream.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
-        self.must_report = worker.hub.count_client_memory(client, limit_bytes) || is_in_handshake;
+        let has_share = worker.hub.count_client_memory(client, limit_bytes);
+        self.must_report = has_share || has_admission || is_in_handshake;
     }
 
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.
@@ -157,7 +159,7 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        if self.is_leaving() {
+        if self.is_leaving() && !self.movable.session.awaits_store {
             NextStep::Close
         } else if self.is_unauthenticated() {
             NextStep::Wait

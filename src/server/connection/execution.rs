@@ -41,6 +41,7 @@ impl Connection {
         let Scratch { worker, scanned, output, .. } = scratch;
         let executor = Executor { worker, scanned, output };
         let start = self.movable.consumed;
+        let waiting_bytes = input.len() - start;
         // A value can keep the buffer only if the buffer was filled for its request alone.
         let (input, consumed) = if start == 0 && input.len() > CELL_BYTES_MAX {
             let input = LongInput::new(input);
@@ -52,6 +53,9 @@ impl Connection {
             let used = self.execute(&input[start..], None, executor, budget);
             (input, start + used)
         };
+        if input.len() - consumed < waiting_bytes {
+            self.end_admission();
+        }
         if consumed < input.len() {
             self.movable.input = input;
             self.movable.consumed = consumed;

@@ -13,6 +13,7 @@
 //!   most `Config::backlog_bytes` of input are read. `backpressure` relaxes both bounds for a client that sends on
 //!   without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
+//! - A request with a large value reads on only after its admission (`read_buffer`).
 
 mod backpressure;
 mod batching;
@@ -67,12 +68,14 @@ pub(crate) struct Connection {
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
     batched: Option<BatchedInput>,
     backpressure: Backpressure,
-    /// The client may have a share of `maxmemory-clients`, or be in its TLS handshake.
+    /// The client may have a share of `maxmemory-clients` or an admission, or be in its TLS handshake.
     must_report: bool,
     /// The TLS handshake has yet to show whether the client's certificate names a user.
     awaits_certificate: bool,
     /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
     pause: Option<Pin<Box<Sleep>>>,
+    /// Set while an incomplete request waits for its admission.
+    admission_timer: Option<Pin<Box<Sleep>>>,
     waker: Option<Waker>,
     /// Requests that the gateway has forwarded. On other ports it exists only during a PURGE.
     pipeline: Option<Box<Pipeline>>,
@@ -140,6 +143,7 @@ impl Connection {
             backpressure: Backpressure::Normal,
             must_report: true,
             pause: None,
+            admission_timer: None,
             waker: None,
             pipeline: None,
             guard,
@@ -240,6 +244,10 @@ impl Connection {
         if self.movable.input.is_empty() {
             return self.read(cx, scratch, budget);
         }
+        if !self.admit(self.movable.input.len() - self.movable.consumed) {
+            return self.wait_for_admission(cx);
+        }
+        self.admission_timer = None;
         self.read_more(cx, scratch, budget, usize::MAX)
     }
 
@@ -278,8 +286,8 @@ impl Connection {
         if signals & signal::KILL != 0 {
             self.movable.state = ConnectionState::Aborted;
         }
-        // A client that waits for another node is not idle.
-        if signals & signal::IDLE != 0 && !self.awaits_remote_replies() {
+        // A client that waits for another node or for its admission is not idle.
+        if signals & signal::IDLE != 0 && !self.awaits_remote_replies() && self.admission_timer.is_none() {
             debug!("closing {}: it was idle for longer than `timeout`", self.guard.client.peer);
             self.movable.state = ConnectionState::Aborted;
         }
@@ -307,6 +315,7 @@ impl Connection {
 
     fn end_pause(&mut self) {
         if self.pause.take().is_some() {
+            self.movable.session.awaits_store = false;
             self.guard.context.hub.clients.set_blocked(&self.guard.client, false);
         }
     }

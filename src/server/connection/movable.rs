@@ -3,6 +3,7 @@
 use super::ConnectionState;
 use crate::connection::blocked_request::BlockedRequest;
 use crate::connection::held::HeldReplies;
+use crate::connection::read_buffer::Admission;
 use larder_command::core::session::Session;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::request::Scanner;
@@ -16,6 +17,7 @@ pub(super) struct MovableState {
     pub consumed: usize,
     /// If not 0, the input is an incomplete request that lacks at least this many bytes.
     pub missing_bytes: usize,
+    pub admission: Admission,
     /// Replies that the socket has not accepted yet.
     pub unsent: Option<Box<Reply>>,
     /// Unsent replies that wait for replicas.
@@ -40,6 +42,7 @@ impl MovableState {
             input: Vec::new(),
             consumed: 0,
             missing_bytes: 0,
+            admission: Admission::Unneeded,
             unsent: None,
             held: None,
             protocol: Proto::Resp2,

@@ -1,22 +1,58 @@
 //! Input of a connection: reads from the socket, batches short requests, and buffers incomplete ones.
 //!
+//! A request with a large value waits for its [admission](larder_hub::clients::admission), and then gets a buffer of its final
+//! size, which the value can keep. A value is large if it exceeds [`READ_BYTES`], so only an authenticated client can announce one.
+//! The request asks once [`ADMISSION_INPUT_MIN_BYTES`] of it have arrived, and again for each further large value. If it exceeds
+//! `maxmemory` or has lost its admission, its buffer grows and counts like any other.
+//!
 //! Bounds: those of the connection. An announced length alone reserves no memory.
 
+use std::mem;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::sleep;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
+use larder_base::limits::{
+    ADMISSION_INPUT_MIN_BYTES, ADMISSION_RETRY_MS, READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES,
+};
 use larder_command::core::context::WorkerLocal;
 use larder_command::dispatch::prefetch::Access;
-use larder_hub::clients::Client;
+use larder_hub::clients::admission::Ticket;
+use larder_hub::clients::{Client, flag};
 use larder_hub::events::action::Cause;
 use larder_resp::error::ProtocolError;
 use larder_store::index::prefetch::PrefetchTarget;
 
 /// Room behind a long argument, for options such as `EX 3600`. Otherwise the buffer would have to grow once more.
 const OPTIONS_BYTES: usize = 128;
+
+/// The admission of a connection's request.
+#[derive(Default)]
+pub(super) enum Admission {
+    /// The request has not asked for it.
+    #[default]
+    Unneeded,
+    /// The request is admitted, or waits for it.
+    Queued(Ticket),
+    /// The request needs no ticket. `CLIENT NO-EVICT` exempts a client, and a waiting link would delay all its clients.
+    Exempt,
+    /// The request has stalled while others waited.
+    Lost,
+    /// The gateway has a copy of the request. The ticket covers it until the reply, or until the client has more `commands`.
+    Forwarded { ticket: Ticket, commands: u64 },
+}
+
+impl Admission {
+    /// Whether the buffer is allocated ahead of its input. Its spare part takes no further resident memory.
+    #[inline]
+    fn has_reserved_buffer(&self) -> bool {
+        matches!(self, Self::Queued(_) | Self::Exempt)
+    }
+}
 
 impl Connection {
     /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The connection has no
@@ -89,8 +125,11 @@ impl Connection {
 
     /// Keeps input that was not executed. The connection's buffer must be empty.
     pub(super) fn buffer_input(&mut self, rest: &[u8]) {
-        let room = (self.movable.missing_bytes + OPTIONS_BYTES).clamp(READ_GROWTH_BYTES, READ_BYTES);
-        self.movable.input.reserve_exact(rest.len() + room);
+        // An admitted request gets its buffer from `admit`, and a waiting one needs no room.
+        if self.admit(rest.len()) && !self.movable.admission.has_reserved_buffer() {
+            let room = (self.movable.missing_bytes + OPTIONS_BYTES).clamp(READ_GROWTH_BYTES, READ_BYTES);
+            self.movable.input.reserve_exact(rest.len() + room);
+        }
         self.movable.input.extend_from_slice(rest);
     }
 
@@ -165,13 +204,102 @@ impl Connection {
         }
     }
 
+    /// Allocates the buffer for an incomplete request with a large value, of which `received_bytes` have arrived. Returns
+    /// false if the request must wait. Other requests need nothing.
+    #[inline]
+    pub(super) fn admit(&mut self, received_bytes: usize) -> bool {
+        let request_bytes = received_bytes + self.movable.missing_bytes;
+        self.movable.scanner.incomplete_bulk_bytes() <= READ_BYTES
+            || received_bytes < ADMISSION_INPUT_MIN_BYTES
+            || request_bytes <= self.movable.input.capacity() - self.movable.consumed
+            || self.admit_large(request_bytes)
+    }
+
+    #[cold]
+    fn admit_large(&mut self, request_bytes: usize) -> bool {
+        let hub = &self.guard.context.hub;
+        let client = &self.guard.client;
+        let config = hub.config.load();
+        if exceeds(request_bytes, config.maxmemory.bytes())
+            || exceeds(request_bytes, config.client_query_buffer_limit)
+            || matches!(self.movable.admission, Admission::Lost)
+        {
+            return true;
+        }
+        if !self.movable.admission.has_reserved_buffer() {
+            // The ticket of a forwarded request must end before the client gets another.
+            self.movable.admission = Admission::Unneeded;
+            self.movable.admission = if client.has(flag::NO_EVICT | flag::LINK) {
+                Admission::Exempt
+            } else {
+                Admission::Queued(hub.clients.admissions.join(client, request_bytes))
+            };
+        }
+        if let Admission::Queued(ticket) = &self.movable.admission
+            && !ticket.ask(request_bytes, config.clients_limit_bytes(), hub.clock.mono_ns())
+        {
+            return false;
+        }
+        let input = &mut self.movable.input;
+        input.drain(..self.movable.consumed);
+        self.movable.consumed = 0;
+        // If the system refuses so much address space, the buffer grows with its input.
+        let _ = input.try_reserve_exact(request_bytes + OPTIONS_BYTES - input.len());
+        true
+    }
+
+    /// Reads nothing until the request's turn, or until it is time to ask again.
+    #[cold]
+    pub(super) fn wait_for_admission(&mut self, cx: &mut Context<'_>) -> NextStep {
+        let timer = self.admission_timer.insert(Box::pin(sleep(Duration::from_millis(ADMISSION_RETRY_MS))));
+        if timer.as_mut().poll(cx).is_ready() { NextStep::Yield } else { self.on_no_input() }
+    }
+
+    /// Ends the admission of a request that has run, unless it still waits for another node.
+    pub(super) fn end_admission(&mut self) {
+        self.admission_timer = None;
+        if let Admission::Queued(ticket) = mem::take(&mut self.movable.admission)
+            && self.awaits_remote_replies()
+        {
+            let commands = self.guard.client.commands.get();
+            self.movable.admission = Admission::Forwarded { ticket, commands };
+        }
+    }
+
+    /// Notices the loss or the end of an admission. While it lasts, evicts keys for the bytes that have arrived, as their
+    /// write would do later. Returns whether there is an admission to look after. The caller holds no lock.
+    pub(super) fn update_admission(&mut self) -> bool {
+        let hub = &self.guard.context.hub;
+        let client = &self.guard.client;
+        match &self.movable.admission {
+            Admission::Queued(ticket) if ticket.is_lost() => {
+                self.movable.admission = Admission::Lost;
+                self.movable.input.shrink_to(self.movable.input.len() + READ_GROWTH_BYTES);
+            }
+            Admission::Queued(_) if hub.clients.paused(hub.clock.wall_ms()).is_none() => {
+                let shard = hub.keyspace.shard_map().any_shard(client.id);
+                // The write itself gets the error if no key may be evicted.
+                let _ = hub.keyspace.evict_for(shard, hub.clients.admissions.arrived_bytes());
+            }
+            Admission::Forwarded { ticket, commands }
+                if ticket.is_lost()
+                    || *commands != client.commands.get()
+                    || !self.awaits_remote_replies() =>
+            {
+                self.movable.admission = Admission::Unneeded;
+            }
+            _ => {}
+        }
+        !matches!(self.movable.admission, Admission::Unneeded)
+    }
+
     /// Updates the buffer sizes in CLIENT LIST.
     pub(super) fn publish_input_size(&self) {
         let client = &self.guard.client;
         client.query_bytes.store(self.movable.input.len() - self.movable.consumed, Ordering::Relaxed);
-        client
-            .query_free_bytes
-            .store(self.movable.input.capacity() - self.movable.input.len(), Ordering::Relaxed);
+        let spare_bytes = self.movable.input.capacity() - self.movable.input.len();
+        let free_bytes = if self.movable.admission.has_reserved_buffer() { 0 } else { spare_bytes };
+        client.query_free_bytes.store(free_bytes, Ordering::Relaxed);
     }
 }
 
