@@ -24,7 +24,7 @@ use larder_command::cache::rule_sources;
 use larder_command::families;
 use larder_command::new_settings::NewSettings;
 use larder_config::Config;
-use larder_config::choices::EvictionPolicy;
+use larder_config::choices::{Compression, EvictionPolicy};
 use larder_config::container;
 use larder_config::redis::Dialect;
 use larder_config::store::ConfigStore;
@@ -50,6 +50,7 @@ use larder_persistence::restart;
 use larder_persistence::upgrade::{self, Program};
 use larder_server::net::listener::BoundListener;
 use larder_server::{Server, shutdown};
+use larder_store::compression::Mode;
 use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
@@ -87,6 +88,8 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot)?;
     let primary = inherited.primary.map_or_else(|| config.replicaof.0.clone(), |changed| changed.address);
     hub.persistence.set_primary(primary);
+    // This sets the first reserve of memory. After a short load, it would evict keys that have just been restored.
+    hub.check_memory();
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
     let server = Server::start(Arc::clone(&hub), &config, inherited.listeners)?;
@@ -225,6 +228,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     let limit_bytes = config.maxmemory.bytes();
     let seed = rng.next_u64();
     let keyspace = Arc::new(Keyspace::new(layout, policy, limit_bytes, seed, clock.wall_ms()));
+    keyspace.set_compression(compression_of(&config));
     let events = Arc::new(EventDispatcher::default());
     events.configure(&keyspace, config.notify_keyspace_events);
     apply_config_changes(&store, &keyspace, &events);
@@ -280,11 +284,24 @@ fn apply_config_changes(store: &ConfigStore, keyspace: &Arc<Keyspace>, events: &
         if before.maxmemory_policy != after.maxmemory_policy {
             keyspace.set_policy(policy_of(after.maxmemory_policy));
         }
+        if compression_of(before) != compression_of(after) {
+            keyspace.set_compression(compression_of(after));
+        }
         if before.notify_keyspace_events != after.notify_keyspace_events {
             events.configure(&keyspace, after.notify_keyspace_events);
         }
         Ok(())
     }));
+}
+
+/// The store's mode of compression for a configuration.
+fn compression_of(config: &Config) -> Mode {
+    match config.compression {
+        _ if config.debug_compress_all => Mode::Always,
+        Compression::No => Mode::No,
+        Compression::Auto => Mode::Auto,
+        Compression::Yes => Mode::Yes,
+    }
 }
 
 /// The store's policy for a parameter value.

@@ -100,6 +100,21 @@ impl Choice for EvictionPolicy {
     ];
 }
 
+/// Value of `compression`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Compression {
+    No,
+    /// From half of `maxmemory` on.
+    #[default]
+    Auto,
+    Yes,
+}
+
+impl Choice for Compression {
+    const NAMES: &'static [(&'static str, Self)] =
+        &[("no", Self::No), ("auto", Self::Auto), ("yes", Self::Yes)];
+}
+
 /// Minimum severity of log lines, least severe first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogLevel {

@@ -6,6 +6,7 @@
 use crate::error::SettingError;
 use crate::param::{self, Param};
 use crate::params::{Config, PARAMS};
+use crate::redis::Dialect;
 use crate::secret::HIDDEN;
 use crate::sources::{Setting, Source};
 use larder_base::file;
@@ -172,24 +173,31 @@ fn wrapped(text: &str) -> Vec<String> {
 /// CONFIG REWRITE: writes `config` into the TOML file at `path`.
 /// Changed values are replaced; missing ones are appended unless they are the default. Comments and order stay.
 /// `overridden` has the parameters that the environment or flags define; their secrets are not written.
-pub fn rewrite(path: &Path, config: &Config, overridden: &[&str]) -> Result<(), SettingError> {
+pub fn rewrite(
+    path: &Path,
+    config: &Config,
+    overridden: &[&str],
+    dialect: Dialect,
+) -> Result<(), SettingError> {
     let old = contents(path)?;
     let document: DocumentMut =
         old.parse().map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
     let written = || PARAMS.iter().filter(|param| !is_withheld(param, overridden));
     let has_secrets = written().any(|param| param.secret && !param.print(config).is_empty());
-    let text = updated(document, config, written());
+    let text = updated(document, config, dialect, written());
     replace(path, text, has_secrets).map_err(|error| SettingError(error.to_string()))
 }
 
 fn updated(
     mut document: DocumentMut,
     config: &Config,
+    dialect: Dialect,
     params: impl Iterator<Item = &'static Param>,
 ) -> String {
     // An empty `save` in the file turns this off.
     let save_on_shutdown = !(document.contains_key("save") && config.save.0.is_empty());
-    let defaults = Config { save_on_shutdown, ..Config::default() };
+    let defaults =
+        Config { save_on_shutdown, compression: dialect.default_compression(), ..Config::default() };
     for param in params {
         let value = param.toml(config);
         let present = document.iter().map(|(key, _)| String::from(key)).find(|key| param.is_named(key));
@@ -320,12 +328,12 @@ mod tests {
         let text = "# top\nhz = 20 # often\n\n# memory\nmaxmemory = \"1gb\"\nlua-time-limit = 5\n# end\n";
         fs::write(&path, text).expect("a file");
         let mut config = read(text);
-        rewrite(&path, &config, &[]).expect("nothing to change");
+        rewrite(&path, &config, &[], Dialect::Larder).expect("nothing to change");
         assert_eq!(fs::read_to_string(&path).expect("text"), text);
         config.hz = 30;
         config.busy_reply_threshold = 6;
         config.timeout = 7;
-        rewrite(&path, &config, &[]).expect("three changes");
+        rewrite(&path, &config, &[], Dialect::Larder).expect("three changes");
         let after = fs::read_to_string(&path).expect("text");
         for line in [
             "# top",
@@ -340,6 +348,15 @@ mod tests {
         }
         assert_eq!(read(&after), config);
         assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 1);
+    }
+
+    #[test]
+    fn rewrite_keeps_compression_where_it_is_not_the_default() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("larder.toml");
+        fs::write(&path, "").expect("a file");
+        rewrite(&path, &Config::default(), &[], Dialect::Redis).expect("one change");
+        assert_eq!(fs::read_to_string(&path).expect("text"), "compression = \"auto\"\n");
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use crate::buffer_limits::{ClientsLimit, ScriptsLimit};
 use crate::choices::{
-    Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
-    LogFormat, LogLevel, TlsVersions, WriteAcks,
+    Allowed, AppendFsync, CertificateUser, ClientAuth, Compression, EvictionPolicy, InitialChannels,
+    KeyspaceEvents, LogFormat, LogLevel, TlsVersions, WriteAcks,
 };
 use crate::container;
 use crate::param::{self, Access, Param};
@@ -32,8 +32,8 @@ const SIZE_MAX: u64 = i64::MAX as u64;
 const LUA_LIMIT_MIN: u64 = 1 << 20;
 /// Shards per worker when `shards` is 0; enough to make lock contention rare.
 const SHARDS_PER_WORKER: usize = 8;
-/// Minimum memory per shard when `shards` is 0.
-const SHARD_BYTES_MIN: u64 = 4 << 20;
+/// Minimum memory per shard when `shards` is 0. With values of mixed sizes, each shard has about 400 KB of free cells.
+const SHARD_BYTES_MIN: u64 = 8 << 20;
 
 macro_rules! parameters {
     ($( $section:literal { $( $(#[doc = $doc:literal])+ $field:ident: $type:ty = $row:expr; )+ } )+) => {
@@ -156,6 +156,12 @@ parameters! {
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::plain("maxmemory-policy", "allkeys-lru").mutable();
+        /// Whether strings are compressed in memory, with a dictionary that is trained on them. `auto` begins at half of
+        /// `maxmemory`. Clients and snapshots get the plain bytes, so a snapshot can be several times `maxmemory`. As
+        /// `redis-server`, or with a `redis.conf`, the default is `no`.
+        compression: Compression = Param::plain("compression", "auto").mutable();
+        /// For tests of compression: every string is compressed, and the dictionary changes several times a second.
+        debug_compress_all: bool = Param::plain("debug-compress-all", "no").mutable().unlisted();
         /// Whether FLUSHALL and FLUSHDB without ASYNC or SYNC free memory in the background.
         lazyfree_lazy_user_flush: bool = Param::plain("lazyfree-lazy-user-flush", "no").mutable();
     }

@@ -183,6 +183,9 @@ impl<'a> Builder<'a> {
         }
         let config = &mut startup.config;
         config.reconcile();
+        if setting_of("compression").is_none() {
+            config.compression = dialect.default_compression();
+        }
         disk::complete(config, dialect, &startup.explicit, append_only.request.is_some());
         check(config)?;
         let has_other_listener = config.tls_port != 0 || !config.unixsocket.is_empty();
@@ -303,6 +306,7 @@ fn check(config: &Config) -> Result<(), SettingError> {
 #[cfg(test)]
 mod tests {
     use super::{Dialect, Setting, Source, configure};
+    use crate::choices::Compression;
 
     fn from(source: Source, name: &str, text: &str) -> Setting {
         Setting { origin: "here".to_owned(), source, ..Setting::flag(name, text) }
@@ -324,6 +328,16 @@ mod tests {
             [from(Source::RedisConf, "protected-mode", "yes"), from(Source::Default, "protected-mode", "no")];
         assert!(configure(&settings, Dialect::Redis).expect("valid").config.protected_mode);
         assert!(!configure(&settings[1..], Dialect::Redis).expect("valid").config.protected_mode);
+    }
+
+    #[test]
+    fn settings_for_redis_compress_only_on_request() {
+        let compression =
+            |settings: &[Setting], dialect| configure(settings, dialect).expect("valid").config.compression;
+        assert_eq!(compression(&[], Dialect::Larder), Compression::Auto);
+        assert_eq!(compression(&[], Dialect::Redis), Compression::No);
+        let request = [from(Source::RedisConf, "compression", "auto")];
+        assert_eq!(compression(&request, Dialect::Redis), Compression::Auto);
     }
 
     #[test]

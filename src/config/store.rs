@@ -327,7 +327,7 @@ impl ConfigStore {
         if is_redis_conf {
             rewrite::rewrite(path, &old, &self.replacements(&config, commands)?).map_err(failed)?;
         } else {
-            file::rewrite(path, &config, &self.still_overridden()).map_err(failed)?;
+            file::rewrite(path, &config, &self.still_overridden(), self.dialect).map_err(failed)?;
         }
         self.configured
             .lock()

@@ -159,9 +159,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     let Some(Snapshot { file, bytes, path }) = snapshot else { return Ok(None) };
     let loaded = LoadedFile { path };
     info!("loading {} ({})", loaded.name(), human_memory(bytes));
-    if hub.cluster.is_enabled() {
-        hub.keyspace.begin_restore();
-    }
+    hub.keyspace.begin_restore();
     let Loaded { node, skipped, error, is_outdated, unknown_level, .. } = load::load(hub, &file, bytes);
     if let Some(level) = unknown_level {
         bail!("{}: {level}", loaded.name());

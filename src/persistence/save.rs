@@ -77,7 +77,7 @@ pub(crate) fn write_snapshot_as(
     writer.field("redis-ver", version::REDIS_VERSION.as_bytes())?;
     writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
     writer.field("ctime", (hub.clock.wall_ms() / 1000).to_string().as_bytes())?;
-    writer.field("used-mem", hub.keyspace.used_bytes().to_string().as_bytes())?;
+    writer.field("used-mem", hub.keyspace.plain_bytes().to_string().as_bytes())?;
     if let Some((node, _)) = options.node {
         writer.field(NODE_FIELD, node.encode().as_bytes())?;
     }

@@ -197,6 +197,22 @@ impl Reply {
         buffer.extend_from_slice(b"\r\n");
     }
 
+    /// A bulk string of `length` bytes, which `append` adds to the buffer. If that returns false, the reply is null instead.
+    #[inline]
+    pub fn bulk_with(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>) -> bool) {
+        if !self.out.make_room(HEADER_MAX + length + 2) {
+            return;
+        }
+        let start = self.out.tail().len();
+        self.header(b'$', length as i64);
+        if append(self.out.tail()) {
+            self.out.extend(b"\r\n");
+        } else {
+            self.out.tail().truncate(start);
+            self.null();
+        }
+    }
+
     /// `$length` and the text.
     #[inline]
     pub fn bulk_str(&mut self, text: &str) {

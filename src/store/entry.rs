@@ -10,6 +10,8 @@
 //! 6–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
+//! Kind 0 is a compressed string. It is never raw, and sets that bit only because a first byte of 0 marks a free cell.
+//!
 //! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at them.
 
 use std::ops::Range;
@@ -55,6 +57,8 @@ pub enum EntryKind {
     Object = 2,
     /// A packed collection, followed by the number of its encoding.
     Packed = 3,
+    /// A [compressed string](crate::compression::frames).
+    Compressed = RAW,
 }
 
 /// The S3-FIFO queue that holds an entry.
@@ -268,7 +272,8 @@ pub fn kind(cell: &[u8]) -> EntryKind {
     match cell[0] & KIND_MASK {
         1 => EntryKind::Inline,
         2 => EntryKind::Object,
-        _ => EntryKind::Packed,
+        3 => EntryKind::Packed,
+        _ => EntryKind::Compressed,
     }
 }
 
@@ -362,12 +367,13 @@ fn read_number<const BYTES: usize>(stored: &[u8]) -> u64 {
 
 /// Marks the string as edited in place.
 pub(crate) fn set_raw(cell: &mut [u8]) {
+    debug_assert_ne!(kind(cell), EntryKind::Compressed, "a string is expanded before its edit");
     cell[0] |= RAW;
 }
 
 /// Whether the string was edited in place.
 pub fn is_raw(cell: &[u8]) -> bool {
-    cell[0] & RAW != 0
+    cell[0] & RAW != 0 && cell[0] & KIND_MASK != 0
 }
 
 /// The queue that holds the entry.

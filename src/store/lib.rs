@@ -10,7 +10,7 @@
 //! Evictor       eviction/victims.rs    ActiveExpiry  expiry/active.rs          Defragmenter  memory/defrag.rs
 //! KeyScanner    index/scan.rs          KeySampler    index/scan.rs             PurgeStep     index/purge.rs
 //! LogWriter     transfer/changes.rs    EntryEncoder  transfer/encode.rs        CopyRepair    transfer/digest.rs
-//! SlotRole      transfer/slots.rs      FillRegistry  observe/fill_registry.rs
+//! SlotRole      transfer/slots.rs      FillRegistry  observe/fill_registry.rs  Sweeper       compression/sweep.rs
 //! ```
 //!
 //! The files and folders are:
@@ -22,15 +22,17 @@
 //! key          a key with its slot, shard and hash
 //! local_slot   the number of a slot within its shard
 //! entry        binary format of an entry
+//! stored_string  the forms of a string
 //! maintenance  a worker's background cycle
 //! recovery     clears a shard after a panic
-//! cpu          prefetching and SIMD, the only unsafe code of the store
+//! cpu          prefetching and SIMD
 //!
 //! keyspace/    all shards behind their locks, the memory limit, and the shard to evict from
 //! db/          one database in one shard: reads and writes of keys, which keep all its parts consistent
 //! index/       key → entry, cache tag → entries, SCAN, PURGE and batched prefetching
 //! value/       the data types: lists, sets, sorted sets, hashes and streams
 //! attributes/  the format of stale window, cache tags and cost of the load
+//! compression/ compressed strings, and the training of their dictionaries
 //! memory/      allocation, defragmentation and maxmemory
 //! expiry/      expirations of keys and hash fields
 //! eviction/    policies and S3-FIFO
@@ -43,6 +45,7 @@
 
 pub mod attributes;
 pub mod capture;
+pub mod compression;
 mod cpu;
 pub mod curve;
 pub mod db;
@@ -59,6 +62,7 @@ pub mod observe;
 mod recovery;
 pub mod shard;
 pub mod shard_set;
+mod stored_string;
 pub mod table;
 #[cfg(test)]
 mod tests;

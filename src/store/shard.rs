@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::db::Db;
 use super::key::ShardMap;
+use crate::compression::control::ShardCompression;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;
@@ -65,6 +66,7 @@ pub struct Shard {
     /// Change of memory usage that was not published yet.
     pub(super) unpublished_usage: MemoryUsage,
     pub(super) deletion_burst: DeletionBurst,
+    pub(super) compression: ShardCompression,
 }
 
 const _: () = assert!(DATABASES_MAX <= u16::BITS as usize);
@@ -98,6 +100,7 @@ impl Shard {
             touched_dbs: 0,
             unpublished_usage: MemoryUsage::default(),
             deletion_burst: DeletionBurst::default(),
+            compression: ShardCompression::default(),
         }
     }
 
@@ -121,6 +124,7 @@ impl Shard {
         if self.modified_keys_enabled {
             db.observers.set_modified_keys_enabled(true);
         }
+        db.compressor.set(&self.compression.setting);
         self.dbs[index] = Some(db);
         self.pass_rules(index);
     }

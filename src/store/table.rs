@@ -8,6 +8,7 @@ use std::iter::successors;
 use smallvec::SmallVec;
 
 use crate::attributes::{Attributes, Freshness};
+use crate::compression::frames::{self, Frames, Share};
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::stale;
@@ -16,6 +17,7 @@ use crate::key::{Key, ShardMap};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
 use crate::memory::object::{Object, ObjectTable};
+use crate::stored_string::StoredString;
 use crate::value::{Value, ValueRef, ValueType};
 use larder_base::rng::Rng;
 
@@ -37,6 +39,14 @@ pub(crate) struct EntryTable {
     pub(crate) arena: Arena,
     pub(crate) index: Index,
     pub(crate) objects: ObjectTable,
+    pub(crate) frames: Frames,
+}
+
+/// The parts of an entry outside of its cell.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Belongings {
+    pub(crate) object: Option<u32>,
+    pub(crate) frame: Option<Share>,
 }
 
 impl EntryTable {
@@ -47,6 +57,7 @@ impl EntryTable {
             expiry_origin_ms,
             arena: Arena::default(),
             objects: ObjectTable::default(),
+            frames: Frames::default(),
         }
     }
 
@@ -101,33 +112,76 @@ impl EntryTable {
     pub(crate) fn value_type(&self, handle: Handle) -> ValueType {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
-            EntryKind::Inline => ValueType::String,
+            EntryKind::Inline | EntryKind::Compressed => ValueType::String,
             EntryKind::Packed => entry::packed(cell).0.value_type(),
             EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.value_type(),
         }
     }
 
+    /// An entry's string; `None` if the value has another type.
+    #[inline(always)]
+    pub(crate) fn string(&self, handle: Handle) -> Option<StoredString<'_>> {
+        StoredString::of(self.arena.cell(handle), &self.objects, &self.frames)
+    }
+
+    /// An entry's value; `None` if it is a string.
     #[inline]
-    pub(crate) fn value(&self, handle: Handle) -> ValueRef<'_> {
+    pub(crate) fn collection(&self, handle: Handle) -> Option<ValueRef<'_>> {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
-            EntryKind::Inline => ValueRef::Str(entry::payload(cell)),
+            EntryKind::Inline | EntryKind::Compressed => None,
             EntryKind::Packed => {
                 let (encoding, bytes) = entry::packed(cell);
-                ValueRef::from_packed(encoding, bytes)
+                Some(ValueRef::from_packed(encoding, bytes))
             }
-            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.as_ref(),
+            EntryKind::Object => match &self.objects.existing(entry::object_number(cell)).value {
+                Value::Str(_) => None,
+                value => Some(value.as_ref()),
+            },
         }
     }
 
-    /// The number of an entry's object; `None` if the value is stored in the entry.
+    /// An entry's value of any type. A compressed string is expanded into `buffer`; `None` if it is damaged.
+    #[inline]
+    pub(crate) fn plain_value<'a>(&'a self, handle: Handle, buffer: &'a mut Vec<u8>) -> Option<ValueRef<'a>> {
+        match self.string(handle) {
+            Some(string) => string.plain_in(buffer).map(ValueRef::Str),
+            None => self.collection(handle),
+        }
+    }
+
+    /// The number of an entry's object; `None` if the value is stored in the entry or is compressed.
     #[inline]
     pub(crate) fn object_number(&self, handle: Handle) -> Option<u32> {
         let cell = self.arena.cell(handle);
         if entry::kind(cell) == EntryKind::Object { Some(entry::object_number(cell)) } else { None }
     }
 
-    /// The value of an entry's object; `None` if the value is stored in the entry.
+    /// All that an entry holds outside of its cell.
+    #[inline]
+    pub(crate) fn belongings(&self, handle: Handle) -> Belongings {
+        let cell = self.arena.cell(handle);
+        match entry::kind(cell) {
+            EntryKind::Inline | EntryKind::Packed => Belongings { object: None, frame: None },
+            EntryKind::Object => Belongings { object: Some(entry::object_number(cell)), frame: None },
+            EntryKind::Compressed => {
+                let payload = entry::payload(cell);
+                let frame = Some(self.frames.get(payload, &self.objects).share());
+                Belongings { object: frames::object_number(payload), frame }
+            }
+        }
+    }
+
+    /// Removes the belongings of an entry that is gone or replaced, and returns its object.
+    #[inline]
+    pub(crate) fn release(&mut self, belongings: Belongings) -> Option<Object> {
+        if let Some(share) = belongings.frame {
+            self.frames.remove(share);
+        }
+        self.objects.remove(belongings.object?)
+    }
+
+    /// The value of an entry's object; `None` if the value is stored in the entry or is compressed.
     #[inline]
     pub(crate) fn object_value(&self, handle: Handle) -> Option<&Value> {
         Some(&self.objects.existing(self.object_number(handle)?).value)
@@ -181,6 +235,12 @@ impl EntryTable {
     #[inline]
     pub(crate) fn footprint(&self, handle: Handle) -> usize {
         footprint(&self.arena, &self.objects, handle)
+    }
+
+    /// The bytes that an entry's string would take in addition if it were plain.
+    #[inline]
+    pub(crate) fn saved_bytes(&self, handle: Handle) -> usize {
+        self.string(handle).map_or(0, |string| string.len().saturating_sub(string.stored_bytes()))
     }
 
     #[inline]
@@ -268,6 +328,10 @@ pub(crate) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) ->
     let cell = arena.cell(handle);
     match entry::kind(cell) {
         EntryKind::Inline | EntryKind::Packed => cell.len(),
+        EntryKind::Compressed => {
+            let object = frames::object_number(entry::payload(cell)).and_then(|number| objects.get(number));
+            cell.len() + object.map_or(0, Object::heap_bytes)
+        }
         EntryKind::Object => {
             cell.len() + objects.get(entry::object_number(cell)).map_or(0, Object::heap_bytes)
         }

@@ -14,6 +14,7 @@ use super::key::ShardMap;
 use super::keyspace::Keyspace;
 use super::keyspace::guard::ShardGuard;
 use super::local_slot::LocalSlot;
+use crate::compression::Mode;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;
@@ -43,6 +44,20 @@ pub(super) fn each_seed(seeds: std::ops::Range<u64>, test: fn(u64)) {
         let thread = std::thread::Builder::new().name(format!("seed {seed}"));
         let joined = thread.spawn(move || test(seed)).expect("a thread starts").join();
         assert!(joined.is_ok(), "seed {seed} failed");
+    }
+}
+
+/// Whether a random test compresses every string: with one seed in three, or with all if `LARDER_TEST_COMPRESS` is set.
+pub(super) fn is_compressed_seed(seed: u64) -> bool {
+    seed % 3 == 2 || std::env::var_os("LARDER_TEST_COMPRESS").is_some()
+}
+
+/// Sometimes changes the dictionary of [`Mode::Always`], and sometimes continues a sweep.
+pub(super) fn stir_compression(keyspace: &Keyspace, rng: &mut Rng) {
+    match rng.below(100) {
+        0 => keyspace.change_test_dictionary(),
+        1..20 => _ = keyspace.sweep_slice(&mut keyspace.lock(rng.below(keyspace.shards() as u64) as usize)),
+        _ => {}
     }
 }
 
@@ -193,7 +208,11 @@ impl World {
             *byte ^= 0x55;
         }
         if !held.overwrite(&key_in, found, value, now_ms) {
-            assert!(value.len() + key.len() > 200, "a short string must be overwritten in place");
+            let is_compressed = held.expansion_bytes(found).is_some();
+            assert!(
+                is_compressed || value.len() + key.len() > 200,
+                "a short string must be overwritten in place"
+            );
             for byte in value.iter_mut() {
                 *byte ^= 0x55;
             }
@@ -237,7 +256,7 @@ impl World {
         let found = held.find(&self.keyspace.shard_map().key(&key), now_ms);
         let read = found.map(|found| {
             held.touch(found, now_ms);
-            (held.string(found).to_vec(), held.expires_at_ms(found))
+            (held.plain_string(found).expect("a string").to_vec(), held.expires_at_ms(found))
         });
         assert_eq!(read.as_ref(), self.model[db].get(&key));
     }
@@ -335,7 +354,10 @@ impl World {
                     );
                     continue;
                 };
-                assert_eq!((held.string(found), held.expires_at_ms(found)), (&value[..], *expires_at_ms));
+                assert_eq!(
+                    (&*held.plain_string(found).expect("a string"), held.expires_at_ms(found)),
+                    (&value[..], *expires_at_ms)
+                );
             }
             assert_eq!(scan_all(held).len(), held.entries());
         }
@@ -374,8 +396,15 @@ fn random_operations_match_the_model() {
     each_seed(0..24, |seed| {
         let mut world = World::new(seed);
         let check_every = 1 + world.rng.below(400);
+        let compresses = is_compressed_seed(seed);
+        if compresses {
+            world.keyspace.set_compression(Mode::Always);
+        }
         for step in 0..6_000 {
             world.step();
+            if compresses {
+                stir_compression(&world.keyspace, &mut world.rng);
+            }
             if step % check_every == 0 {
                 world.check();
             }
@@ -473,7 +502,7 @@ fn lose_object(db: &mut Db, found: Found) {
 fn a_missing_object_does_not_read_as_an_empty_string() {
     let (mut db, found) = db_with_object(b"k");
     lose_object(&mut db, found);
-    db.value(found);
+    db.string(found);
 }
 
 #[test]
@@ -520,7 +549,7 @@ fn a_stale_entry_is_detected() {
     db.set_string(&first, None, value, ExpiryUpdate::Clear, START_MS).expect("room");
     let found = db.find(&first, START_MS).expect("it was stored");
     db.touch(found, START_MS);
-    assert_eq!(db.string(found), b"value", "an access is no change");
+    assert_eq!(&*db.plain_string(found).expect("a string"), b"value", "an access is no change");
     db.set_string(&second, None, value, ExpiryUpdate::Clear, START_MS).expect("room");
     db.string(found);
 }

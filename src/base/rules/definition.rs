@@ -42,6 +42,8 @@ pub struct RuleOptions {
     pub max_ttl_seconds: u32,
     /// `EVICT no`: the keys are never evicted.
     pub is_pinned: bool,
+    /// `COMPRESS no`: the values are never compressed, and no dictionary is trained on them.
+    pub is_plain: bool,
 }
 
 impl RuleOptions {
@@ -63,7 +65,7 @@ impl RuleOptions {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     #[error(
-        "syntax error: unknown or repeated option '{0}'; use DB, GUARD, REFRESH, JITTER, TTL, MAXTTL or EVICT"
+        "syntax error: unknown or repeated option '{0}'; use DB, GUARD, REFRESH, JITTER, TTL, MAXTTL, EVICT or COMPRESS"
     )]
     Option(String),
     #[error("{0} must be 'yes' or 'no'")]
@@ -101,7 +103,7 @@ pub fn parse<'a>(
     }
     let mut scope = RuleScope { prefix: prefix.into(), db: None };
     let mut options = RuleOptions::default();
-    let mut unused = vec!["DB", "GUARD", "REFRESH", "JITTER", "TTL", "MAXTTL", "EVICT"];
+    let mut unused = vec!["DB", "GUARD", "REFRESH", "JITTER", "TTL", "MAXTTL", "EVICT", "COMPRESS"];
     while let Some(word) = words.next() {
         let Some(at) = unused.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
             return Err(RuleError::Option(
@@ -117,7 +119,8 @@ pub fn parse<'a>(
             "JITTER" => options.jitter_percent = number(name, value, JITTER_PERCENT_MAX.into())? as u8,
             "TTL" => options.ttl_seconds = number(name, value, u32::MAX.into())? as u32,
             "MAXTTL" => options.max_ttl_seconds = number(name, value, u32::MAX.into())? as u32,
-            _ => options.is_pinned = !is_yes(name, value)?,
+            "EVICT" => options.is_pinned = !is_yes(name, value)?,
+            _ => options.is_plain = !is_yes(name, value)?,
         }
     }
     if options.refresh && !options.guard && !unused.contains(&"GUARD") {
@@ -233,6 +236,9 @@ impl fmt::Display for RuleOptions {
         if self.is_pinned {
             out.write_str(" EVICT no")?;
         }
+        if self.is_plain {
+            out.write_str(" COMPRESS no")?;
+        }
         Ok(())
     }
 }
@@ -250,6 +256,7 @@ mod tests {
             ttl_seconds: 1,
             max_ttl_seconds: 2,
             is_pinned: true,
+            is_plain: true,
         };
         let mut rules = RuleDefinitions::new();
         for prefix in [&b""[..], b"\"\"", b"''", b"a b\n", b"\\x41", b"\xff\0", b"DB"] {

@@ -108,10 +108,16 @@ impl RuleTable {
 
     /// Whether a rule has `EVICT no`.
     pub fn pins_any(&self) -> bool {
-        self.of_all_keys
-            .iter()
-            .chain(self.nodes.iter().map(|node| &node.rule))
-            .any(|rule| rule.options.is_pinned)
+        self.options().any(|options| options.is_pinned)
+    }
+
+    /// Whether a rule has `COMPRESS no`.
+    pub fn keeps_any_plain(&self) -> bool {
+        self.options().any(|options| options.is_plain)
+    }
+
+    fn options(&self) -> impl Iterator<Item = RuleOptions> {
+        self.of_all_keys.iter().chain(self.nodes.iter().map(|node| &node.rule)).map(|rule| rule.options)
     }
 
     /// The rule with the longest prefix of the key. Of two with that prefix, the one that names the database wins.

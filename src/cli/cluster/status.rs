@@ -232,6 +232,7 @@ fn add_overview(object: &mut Value, overview: &Overview) {
         migrations.push(json!({ "slots": slots, "source": id(run.owner), "target": id(run.target) }));
     }
     object["stop_obstacle"] = json!(overview.stop_obstacle);
+    object["compression"] = json!(overview.compression);
     object["checks"] = json!(overview.checks);
     object["nodes"] = json!(overview.nodes);
     object["databases"] = databases.into();

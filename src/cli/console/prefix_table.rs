@@ -20,6 +20,8 @@ const NUMBERS: [&str; 10] = [
     "load_p50_ms",
     "load_p99_ms",
 ];
+/// The field that gets a column only if compression saves memory.
+const RATIO: &str = "compression_ratio";
 const NOTE: &str = "Some numbers are estimates. `larder cli --no-raw` prints all fields, and says which.\n";
 
 /// The names and the encoded values of one prefix, in turns.
@@ -45,6 +47,9 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
             let value = text(row, field);
             value.parse().map_or(value, format)
         });
+    }
+    if rows.iter().any(|row| text(row, RATIO).parse().is_ok_and(|ratio: f64| ratio > 1.0)) {
+        table = table.right(RATIO, |row| text(row, RATIO));
     }
     let width = terminal::size().map_or(usize::MAX, |(columns, _)| columns.into());
     let lines: String = table.lines(width).iter().map(|line| format!("{}\n", line.trim_end())).collect();

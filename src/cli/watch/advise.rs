@@ -1,6 +1,8 @@
 //! `larder advise`: the worth of more or less memory in words and as a chart, and the suggested rules.
 
 use std::fmt::Write;
+use std::thread;
+use std::time::Duration;
 
 use crate::target::address_flags;
 use crate::watch::fetch;
@@ -13,10 +15,20 @@ pub(crate) const RULES_NOTE: &str =
     "A rule inherits nothing. Add the options that PREFIX LIST shows for these keys now.";
 /// Columns of the bar for a hit ratio of 100 %.
 const BAR_COLUMNS: usize = 40;
+/// Further requests while the nodes estimate the gain of compression, and the pause before each.
+const REPEATS_MAX: usize = 10;
+const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns the text to print. The error is one line for the user.
 pub(crate) fn run(target: &ServerTarget, json: bool) -> anyhow::Result<String> {
-    let advice = fetch(target)?.advice;
+    let mut advice = fetch(target)?.advice;
+    for _ in 0..REPEATS_MAX {
+        if !advice.is_incomplete {
+            break;
+        }
+        thread::sleep(REPEAT_PAUSE);
+        advice = fetch(target)?.advice;
+    }
     Ok(if json { serde_json::to_string(&advice)? + "\n" } else { render(&advice, &target.endpoint) })
 }
 

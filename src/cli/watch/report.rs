@@ -10,7 +10,7 @@ use crate::table::Table;
 use crate::watch::fetch;
 use larder_base::text::{count, counted, size};
 use larder_client::endpoint::ServerTarget;
-use larder_hub::overview::model::{Check, Load, NodeRow, Overview};
+use larder_hub::overview::model::{Check, CompressionEffect, Load, NodeRow, Overview};
 
 /// Runs `larder status`. The error is one line for the user.
 pub(crate) fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
@@ -24,9 +24,12 @@ pub(crate) fn summary(overview: &Overview) -> String {
     format!("{}\n{}", findings(overview), node_table(overview).text())
 }
 
-/// The verdict, the state of a rollout, and the failed checks.
+/// The verdict, the effect of compression, the state of a rollout, and the failed checks.
 pub(crate) fn findings(overview: &Overview) -> String {
     let mut text = HealthReport::of(overview).text(overview.at_ms);
+    if let Some(holding) = holding(overview) {
+        text += &line("holds", &holding);
+    }
     if let Some(rollout) = rollout(overview) {
         text += &line("rollout", &rollout);
     }
@@ -37,6 +40,21 @@ pub(crate) fn findings(overview: &Overview) -> String {
         text += &line("check", &finding(check));
     }
     text
+}
+
+/// The effect of compression, as in `3.4 GB in 1 GB; compression takes 2.5 % of a core`; `None` if it saves nothing.
+pub(crate) fn holding(overview: &Overview) -> Option<String> {
+    let plain = plain_size(&overview.total, overview.compression)?;
+    let percent = overview.compression.cores * 100.0;
+    Some(format!(
+        "{plain} in {}; compression takes {percent:.1} % of a core",
+        size(overview.total.used_bytes)
+    ))
+}
+
+/// The memory that the keys would use without compression; `None` if that saves nothing.
+fn plain_size(load: &Load, compression: CompressionEffect) -> Option<String> {
+    (compression.saved_bytes > 0).then(|| size(load.used_bytes.saturating_add(compression.saved_bytes)))
 }
 
 /// Whether the next node may stop; `None` for a single server.
@@ -92,6 +110,9 @@ pub(crate) fn name_of(overview: &Overview, node: Option<usize>) -> &str {
 pub(crate) fn node_table(overview: &Overview) -> Table<'_, NodeRow> {
     named_nodes(&overview.nodes)
         .right("memory", measured(memory))
+        .right("holds", |node| {
+            node.load.and_then(|load| plain_size(&load, node.compression)).unwrap_or_default()
+        })
         .right("keys", measured(|load| count(load.keys)))
         .right("slots", |node| if overview.is_cluster { count(node.slots.into()) } else { String::new() })
         .left("zone", |node| node.zone.clone())

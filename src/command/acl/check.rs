@@ -1,5 +1,7 @@
 //! Decides whether a session may run a request. A user without restrictions costs one comparison.
 
+use std::sync::Arc;
+
 use crate::core::client_line::client_line;
 use crate::core::context::WorkerState;
 use crate::core::keys;
@@ -231,12 +233,23 @@ pub(crate) fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: 
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
 }
 
-/// Returns a function that tells whether the session's client may read a key, and so may learn its name.
-pub(crate) fn key_reader(hub: &Hub, session: &Session) -> impl Fn(&[u8]) -> bool + use<> {
-    let user = match script_user(session) {
+/// The user for whom the session's commands run; `None` if there is no restriction.
+fn acting_user(hub: &Hub, session: &Session) -> Option<Arc<User>> {
+    match script_user(session) {
         Some(name) => Some(hub.security.users.get(name).unwrap_or_default()),
         None => session.login.user.clone(),
-    };
+    }
+}
+
+/// Whether the session's client may learn the compressed size of a value. It shows how much that resembles the values of other
+/// keys, so the client must be allowed to read them all.
+pub(crate) fn sees_stored_sizes(hub: &Hub, session: &Session) -> bool {
+    acting_user(hub, session).is_none_or(|user| user.reads_all_keys())
+}
+
+/// Returns a function that tells whether the session's client may read a key, and so may learn its name.
+pub(crate) fn key_reader(hub: &Hub, session: &Session) -> impl Fn(&[u8]) -> bool + use<> {
+    let user = acting_user(hub, session);
     move |key| user.as_ref().is_none_or(|user| user.reads_key(key))
 }
 

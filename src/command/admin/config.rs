@@ -26,9 +26,10 @@ use larder_resp::shape::Shape;
 
 /// The parameters that must stay the same for a key whose slot moves, or that place its replicas. In a cluster, CONFIG SET
 /// changes them at all nodes.
-const AGREED: [&str; 6] = [
+const AGREED: [&str; 7] = [
     "cluster-announce-replicas",
     "cluster-write-acks",
+    "compression",
     "maxmemory-policy",
     "min-replicas-max-lag",
     "min-replicas-to-write",

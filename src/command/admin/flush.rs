@@ -68,27 +68,37 @@ const fn flusher(name: &'static str, handler: Handler, summary: &'static str) ->
 
 fn flushdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let number = cx.session.db;
-    flush(cx, args, number..number + 1)
+    let lazily = is_lazy(cx, args)?;
+    flush(cx, args, number..number + 1, lazily);
+    Ok(())
 }
 
 fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let lazily = is_lazy(cx, args)?;
+    let keyspace = &cx.hub.keyspace;
+    keyspace.forget_dictionaries();
+    cx.data.for_each_locked(|number, shard| keyspace.update_shard(number, shard));
     // An application that clears its cache must not destroy the queues that it cannot see.
     let databases = if cx.is_cluster_client() { 1 } else { cx.worker.config().databases as usize };
-    flush(cx, args, 0..databases)?;
+    flush(cx, args, 0..databases, lazily);
     cx.hub.persistence.status().save.is_flushed = true;
     cx.hub.persistence.notify();
     Ok(())
 }
 
-fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Result<(), Error> {
+/// Parses ASYNC or SYNC.
+fn is_lazy(cx: &Cx<'_>, args: Args<'_>) -> Result<bool, Error> {
+    match args.get(1) {
+        _ if args.len() > 2 => Err(Error::Syntax),
+        None => Ok(cx.worker.config().lazyfree_lazy_user_flush),
+        Some(how) if how.eq_ignore_ascii_case(b"async") => Ok(true),
+        Some(how) if how.eq_ignore_ascii_case(b"sync") => Ok(false),
+        Some(_) => Err(Error::Syntax),
+    }
+}
+
+fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazily: bool) {
     let cover = Cover::begin(cx);
-    let lazily = match args.get(1) {
-        _ if args.len() > 2 => return Err(Error::Syntax),
-        None => cx.worker.config().lazyfree_lazy_user_flush,
-        Some(how) if how.eq_ignore_ascii_case(b"async") => true,
-        Some(how) if how.eq_ignore_ascii_case(b"sync") => false,
-        Some(_) => return Err(Error::Syntax),
-    };
     let began_ms = cx.hub.clock.wall_ms();
     let dirty_before = cx.data.dirty;
     let mut detached = Vec::new();
@@ -127,7 +137,6 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
             .record_removal(&cx.session.client, Removal { request: args, db: cx.session.db, keys, began_ms });
         cx.reply.ok();
     }
-    Ok(())
 }
 
 /// Returns whether a flush includes the slot of a database. A copy must stay until its primary is flushed.

@@ -6,6 +6,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
+use crate::acl::check::sees_stored_sizes;
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::options::Options;
@@ -97,8 +98,12 @@ fn usage(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
     }
     let key = cx.data.key(&args[2]);
+    // A gateway does not tell the owner of a key who asks, so all its clients get the plain size.
+    let is_direct = !cx.session.via_gateway() && cx.session.link().is_none();
+    let shows_stored = is_direct && sees_stored_sizes(cx.hub, cx.session);
     match cx.data.find(&key) {
-        Some(found) => cx.reply.integer(cx.data.db(&key).entry_bytes(found) as i64),
+        Some(found) if shows_stored => cx.reply.integer(cx.data.db(&key).entry_bytes(found) as i64),
+        Some(found) => cx.reply.integer(cx.data.db(&key).plain_entry_bytes(found) as i64),
         None => cx.reply.null(),
     }
     Ok(())

@@ -42,6 +42,7 @@ const SUBCOMMANDS: &[Spec] = &[
             Arg::integer("seconds").token("TTL").optional(),
             Arg::integer("max-seconds").token("MAXTTL").optional(),
             Arg::one_of("evict", YES_OR_NO).token("EVICT").optional(),
+            Arg::one_of("compress", YES_OR_NO).token("COMPRESS").optional(),
         ])
         .reply(Shape::Ok)
         .finish(),
@@ -134,10 +135,10 @@ fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn write_rule(reply: &mut Reply, rule: &Rule) {
-    let RuleOptions { guard, refresh, jitter_percent, ttl_seconds, max_ttl_seconds, is_pinned } =
+    let RuleOptions { guard, refresh, jitter_percent, ttl_seconds, max_ttl_seconds, is_pinned, is_plain } =
         rule.options;
     let yes_or_no = |is_yes: bool| if is_yes { "yes" } else { "no" };
-    reply.map(9);
+    reply.map(10);
     reply.bulk_str("prefix");
     reply.bulk(&rule.scope.prefix);
     reply.bulk_str("db");
@@ -157,6 +158,8 @@ fn write_rule(reply: &mut Reply, rule: &Rule) {
     }
     reply.bulk_str("evict");
     reply.bulk_str(yes_or_no(!is_pinned));
+    reply.bulk_str("compress");
+    reply.bulk_str(yes_or_no(!is_plain));
     reply.bulk_str("source");
     reply.bulk_str(if rule.is_configured { "config" } else { "command" });
 }

@@ -2,6 +2,9 @@
 //!
 //! A rule has counters. The reads of other prefixes come from the sample of the requests. Keys and bytes of both come from
 //! a sample of the entries, which is taken for each reply. GUARD counts its waits for both.
+//!
+//! The stored size of a value shows how much it resembles other values. So a user who may not read all keys gets plain
+//! sizes and no ratio.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +35,8 @@ struct Row {
     counts: RuleCounts,
     keys: u64,
     bytes: u64,
+    /// The same if all values were plain; 0 if the user may not learn the difference.
+    plain_bytes: u64,
     /// Sizes and names, the largest first.
     largest: Vec<(u64, Box<[u8]>)>,
     stopped_shapes: Vec<Name>,
@@ -128,12 +133,17 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 /// Adds keys, bytes and the largest keys to the rows. Returns whether the sample had all keys.
 fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) -> bool) -> bool {
     let keyspace = &cx.hub.keyspace;
+    let shows_stored = crate::acl::check::sees_stored_sizes(cx.hub, cx.session);
     let has_all_keys = keyspace.sample_entries(&mut cx.worker.rng, |entry| {
+        let bytes = if shows_stored { entry.bytes } else { entry.plain_bytes };
         report.for_rows_of(entry.db, entry.key, |row| {
             row.keys += entry.weight;
-            row.bytes += entry.weight * entry.bytes;
+            row.bytes += entry.weight * bytes;
+            if shows_stored {
+                row.plain_bytes += entry.weight * entry.plain_bytes;
+            }
             if may_read(entry.key) {
-                row.offer_largest(entry.key, entry.bytes);
+                row.offer_largest(entry.key, bytes);
             }
         });
     });
@@ -142,7 +152,7 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
     for hot in hot_keys.iter().filter(|hot| may_read(&hot.name)) {
         let size = keyspace.with_key(hot.db, &hot.name, |db, key| {
             let found = db.peek_live(key, cx.now_ms).filter(|_| cx.hub.cluster.router.serves(key.slot))?;
-            Some(db.entry_bytes(found))
+            Some(if shows_stored { db.entry_bytes(found) } else { db.plain_entry_bytes(found) })
         });
         if let Some(bytes) = size.flatten() {
             report.for_rows_of(hot.db, &hot.name, |row| row.offer_largest(&hot.name, bytes as u64));
@@ -176,7 +186,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
             None => reply.null(),
         }
     };
-    reply.map(numbers.len() + 6);
+    reply.map(numbers.len() + 7);
     reply.bulk_str("prefix");
     reply.bulk(&row.scope.prefix);
     write_number(reply, "db", row.scope.db.map(|db| db as u64));
@@ -184,6 +194,11 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
     reply.bulk_str(if row.is_rule { "rule" } else { "sample" });
     for (name, number) in numbers {
         write_number(reply, name, number);
+    }
+    reply.bulk_str("compression_ratio");
+    match row.plain_bytes {
+        0 => reply.null(),
+        plain_bytes => reply.bulk_str(&format!("{:.2}", plain_bytes as f64 / row.bytes as f64)),
     }
     reply.bulk_str("stopped_shapes");
     reply.array(row.stopped_shapes.len());
@@ -197,7 +212,8 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         reply.integer(*bytes as i64);
     }
     let reads: &[&str] = if row.is_rule { &[] } else { &["hits", "misses"] };
-    let sizes: &[&str] = if has_all_keys { &[] } else { &["keys", "bytes", "largest_keys"] };
+    let sizes: &[&str] =
+        if has_all_keys { &[] } else { &["keys", "bytes", "compression_ratio", "largest_keys"] };
     reply.bulk_str("estimated");
     reply.array(reads.len() + sizes.len());
     for name in reads.iter().chain(sizes) {

@@ -1,7 +1,7 @@
 //! Execution context of a command handler: worker, session, reply, and the locked data.
 //!
 //! `data` and `reply` are separate fields, so a handler can copy a value straight into the reply:
-//! `cx.reply.bulk(cx.data.db(&key).string(found))`. Handlers never lock, wait or access sockets.
+//! `write_value(cx.reply, cx.data.db(&key), found)`. Handlers never lock, wait or access sockets.
 
 use std::any::Any;
 use std::collections::VecDeque;

@@ -221,6 +221,9 @@ pub struct Session {
     pub watched: Vec<WatchedKey>,
     /// Unix ms since when the next command retries, because its slot is paused; 0 if it does not.
     pub retrying_since_ms: u64,
+    /// The next command retries only for a moment, until the store is ready for it. It runs even if the client has closed
+    /// its sending side by then.
+    pub awaits_store: bool,
     pub origin: Origin,
     pub network: ClientNetwork,
     pub run_mode: RunMode,
@@ -257,6 +260,7 @@ impl Session {
             transaction: None,
             watched: Vec::new(),
             retrying_since_ms: 0,
+            awaits_store: false,
             origin: Origin::Client,
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,

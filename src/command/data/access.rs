@@ -125,7 +125,7 @@ impl Data<'_> {
     #[inline]
     pub(crate) fn get_value<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
         let Some(found) = self.get(key) else { return Ok(None) };
-        T::of_ref(self.read_db(key).value(found)).map(Some).ok_or(Error::WrongType)
+        self.read_db(key).collection(found).and_then(T::of_ref).map(Some).ok_or(Error::WrongType)
     }
 
     /// Returns a key's value unless it has expired, without counting an access. Look the key up first.
@@ -135,7 +135,7 @@ impl Data<'_> {
     pub(crate) fn peek_value<T: Typed>(&self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
         let Some(db) = self.existing_db(key) else { return Ok(None) };
         let Some(found) = db.peek_live(key, self.now_ms()) else { return Ok(None) };
-        T::of_ref(db.value(found)).map(Some).ok_or(Error::WrongType)
+        db.collection(found).and_then(T::of_ref).map(Some).ok_or(Error::WrongType)
     }
 
     /// Records a keyspace event in the database of the session.

@@ -132,7 +132,10 @@ fn dump_value(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.db(&key);
-    let mut payload = value_dump::body(db.value(found));
+    let Some(mut payload) = db.plain_value(found, &mut Vec::new()).map(value_dump::body) else {
+        cx.reply.null();
+        return Ok(());
+    };
     put_attributes(&mut payload, db.attributes(found));
     locks::release(cx, args);
     value_dump::close_body(&mut payload);

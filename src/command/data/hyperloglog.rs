@@ -11,7 +11,7 @@ use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, RO, RW};
 use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::string::{find_string, get_string};
+use crate::data::string::{expand, find_string, get_expanded, string_bytes};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -91,7 +91,14 @@ fn corrupted(_: CorruptHll) -> Error {
 
 /// Returns the encoding of a key's HyperLogLog, or an error if the string is not one.
 fn encoding(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<HllEncoding, Error> {
-    hll::encoding(cx.data.db(key).string(found)).ok_or(NOT_HYPERLOGLOG)
+    hll::encoding(&string_bytes(cx.data.db(key), Some(found))).ok_or(NOT_HYPERLOGLOG)
+}
+
+/// Returns a copy of a key's string, or a new HyperLogLog.
+fn copy_or_empty(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Vec<u8> {
+    found
+        .and_then(|found| cx.data.db(key).plain_string(found))
+        .map_or_else(hll::empty, |bytes| bytes.into_owned())
 }
 
 /// Stores an edited HyperLogLog.
@@ -105,7 +112,11 @@ fn pfadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let elements = args.from_index(2);
     let found = find_string(cx, &key)?;
-    let changes = match found {
+    // Any other string stays compressed, so a HyperLogLog bounds the growth.
+    if let Some(found) = found.filter(|&found| cx.data.db(&key).expansion_bytes(found).is_some()) {
+        encoding(cx, &key, found)?;
+    }
+    let changes = match expand(cx, &key, found)? {
         Some(found) if encoding(cx, &key, found)? == HllEncoding::Dense => {
             let now_ms = cx.now_ms;
             let db = cx.data.db(&key);
@@ -147,7 +158,7 @@ fn add_copied(
     elements: Args<'_>,
 ) -> Result<u64, Error> {
     let sparse_max = cx.thresholds().hll_sparse_max_bytes;
-    let mut bytes = found.map_or_else(hll::empty, |found| cx.data.db(key).string(found).to_vec());
+    let mut bytes = copy_or_empty(cx, key, found);
     let mut changes = u64::from(found.is_none());
     for element in elements.iter() {
         let (index, value) = hll::register_for(element);
@@ -165,14 +176,14 @@ fn pfcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let mut registers = Box::new([0; REGISTERS]);
         for bytes in args.from_index(1).iter() {
             let key = cx.data.key(bytes);
-            let Some(found) = get_string(cx, &key)? else { continue };
+            let Some(found) = get_expanded(cx, &key)? else { continue };
             encoding(cx, &key, found)?;
-            hll::merge(&mut registers, cx.data.db(&key).string(found)).map_err(corrupted)?;
+            hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found))).map_err(corrupted)?;
         }
         hll::count_registers(&registers)
     } else {
         let key = cx.data.key(&args[1]);
-        match get_string(cx, &key)? {
+        match get_expanded(cx, &key)? {
             Some(found) => count_one(cx, &key, found)?,
             None => 0,
         }
@@ -186,10 +197,10 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
     encoding(cx, key, found)?;
     let now_ms = cx.now_ms;
     let db = cx.data.db(key);
-    if let Some(count) = hll::cached_count(db.string(found)) {
+    if let Some(count) = hll::cached_count(&string_bytes(db, Some(found))) {
         return Ok(count);
     }
-    let count = hll::count(db.string(found)).map_err(corrupted)?;
+    let count = hll::count(&string_bytes(db, Some(found))).map_err(corrupted)?;
     let (at, bytes) = hll::encode_cached_count(count);
     if !db.write_range(key, found, at, &bytes, now_ms) {
         let edited = db.edit_string(key, Some(found), now_ms, |string| string.write_at(at, &bytes));
@@ -204,14 +215,14 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut dense = false;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        let Some(found) = get_string(cx, &key)? else { continue };
+        let Some(found) = get_expanded(cx, &key)? else { continue };
         dense |= encoding(cx, &key, found)? == HllEncoding::Dense;
-        hll::merge(&mut registers, cx.data.db(&key).string(found)).map_err(corrupted)?;
+        hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found))).map_err(corrupted)?;
     }
     let sparse_max = cx.thresholds().hll_sparse_max_bytes;
     let key = cx.data.key(&args[1]);
     let found = find_string(cx, &key)?;
-    let mut bytes = found.map_or_else(hll::empty, |found| cx.data.db(&key).string(found).to_vec());
+    let mut bytes = copy_or_empty(cx, &key, found);
     if dense {
         hll::to_dense(&mut bytes).map_err(corrupted)?;
     }
@@ -237,9 +248,9 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if present != HllEncoding::Sparse {
             return Err(Error::Fixed("ERR HLL encoding is not sparse"));
         }
-        cx.reply.bulk_str(&sparse::decode(cx.data.db(&key).string(found)));
+        cx.reply.bulk_str(&sparse::decode(&string_bytes(cx.data.db(&key), Some(found))));
     } else if is(b"getreg") || is(b"todense") {
-        let mut bytes = cx.data.db(&key).string(found).to_vec();
+        let mut bytes = copy_or_empty(cx, &key, Some(found));
         let converted = hll::to_dense(&mut bytes).map_err(corrupted)?;
         let registers = hll::registers(&bytes).map_err(corrupted)?;
         if converted {

@@ -228,7 +228,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     check_move(cx, &from, found, db, to.bytes)?;
     let room = cx.data.db(&to).room().map_err(|_| Error::OutOfMemory)?;
     cx.record_deletion(&from);
-    let detached = cx.data.db(&from).detach(&from, found, room);
+    let detached = cx.data.db(&from).detach(&from, found, room).ok_or(Error::NoSuchKey)?;
     let target = cx.data.find_for_update(&to);
     cx.data.db(&to).attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
     cx.data.notify(EventClass::Generic, "rename_from", from.bytes);
@@ -237,8 +237,12 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     Ok(true)
 }
 
-/// Checks that the pinned keys have room for an entry that becomes one of them.
+/// Checks that the pinned keys have room for an entry that becomes one of them, and the store for a string that becomes plain.
 fn check_move(cx: &mut Cx<'_>, from: &Key<'_>, found: Found, to_db: usize, to: &[u8]) -> Result<(), Error> {
+    // Compression may be off by now, or for the new key.
+    if let Some(bytes) = cx.data.db(from).expansion_bytes(found) {
+        growth::check(cx, to_db, to, bytes)?;
+    }
     if cx.data.rules.is_none() || rule_effects::is_pinned(cx.hub, cx.session.db, from.bytes) {
         return Ok(());
     }
@@ -300,9 +304,15 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // --bench store -- large`).
     let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
     let replaced_bytes = target.map_or(0, |target| cx.data.db_by_number(&to, to_db).entry_bytes(target));
-    let added_bytes = cx.data.db(&from).entry_bytes(found).saturating_sub(replaced_bytes);
+    // The copy of a compressed string may stay plain.
+    let source = cx.data.db(&from);
+    let copy_bytes = source.entry_bytes(found) + source.expansion_bytes(found).unwrap_or(0);
+    let added_bytes = copy_bytes.saturating_sub(replaced_bytes);
     growth::check(cx, to_db, to.bytes, added_bytes)?;
-    let detached = cx.data.db(&from).copy_out(found);
+    let Some(detached) = cx.data.db(&from).copy_out(found) else {
+        cx.reply.integer(0);
+        return Ok(());
+    };
     let db = cx.data.db_by_number(&to, to_db);
     db.attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
     cx.data.notify_in(to_db, EventClass::Generic, "copy_to", to.bytes);
@@ -335,7 +345,10 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     check_move(cx, &key, found, to_db, key.bytes)?;
     let room = cx.data.db_by_number(&key, to_db).room().map_err(|_| Error::OutOfMemory)?;
-    let detached = cx.data.db(&key).detach(&key, found, room);
+    let Some(detached) = cx.data.db(&key).detach(&key, found, room) else {
+        cx.reply.integer(0);
+        return Ok(());
+    };
     let db = cx.data.db_by_number(&key, to_db);
     db.attach(&key, None, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
     cx.data.notify(EventClass::Generic, "move_from", key.bytes);

@@ -9,12 +9,12 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::{CommandGroup, Handler, Spec, category};
+use crate::data::string::{string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 use larder_store::db::{Db, Found};
-use larder_store::value::ValueRef;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
@@ -96,15 +96,15 @@ fn reply_number(
 
 /// Returns Redis's name for the encoding of a value.
 pub(crate) fn encoding_name(db: &Db, found: Found) -> &'static str {
-    let bytes = match db.value(found) {
-        ValueRef::Str(bytes) => bytes,
-        other => return other.encoding(),
-    };
+    if let Some(collection) = db.collection(found) {
+        return collection.encoding();
+    }
+    let length = string_length(db, Some(found));
     if db.is_raw(found) {
         "raw"
-    } else if bytes.len() <= INTEGER_MAX_BYTES && parse_i64(bytes).is_some() {
+    } else if length <= INTEGER_MAX_BYTES && parse_i64(&string_bytes(db, Some(found))).is_some() {
         "int"
-    } else if bytes.len() <= EMBSTR_MAX_BYTES {
+    } else if length <= EMBSTR_MAX_BYTES {
         "embstr"
     } else {
         "raw"

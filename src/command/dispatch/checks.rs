@@ -48,7 +48,8 @@ pub(crate) fn check(
         route::admit(worker, session, command, *args)?
     };
     if command.spec.has(DENYOOM) {
-        check_memory(worker, session, command, *args)?;
+        let checked = check_memory(worker, session, command, *args);
+        checked.inspect_err(|error| session.awaits_store = matches!(error, AdmitError::Retry))?;
     }
     check_subscriber(session, command)?;
     if worker.hub.scripting.running.any_over_threshold() {
@@ -65,7 +66,7 @@ fn check_memory(
     session: &Session,
     command: &Command,
     args: Args<'_>,
-) -> Result<(), Error> {
+) -> Result<(), AdmitError> {
     if session.db != 0 && is_on_other_node(&worker.hub, session.db) {
         return Ok(());
     }
@@ -90,14 +91,14 @@ fn make_room_for_large(
     session: &Session,
     command: &Command,
     args: Args<'_>,
-) -> Result<(), Error> {
+) -> Result<(), AdmitError> {
     // A refusal would lose a write of the primary.
     let element_bytes = if session.is_internal() { 0 } else { growth::element_bytes(command, args) };
     let wanted_bytes = args.span_bytes() + element_bytes;
     evict(worker, session.db, command, args, wanted_bytes)?;
     let keyspace = &worker.hub.keyspace;
     if element_bytes > keyspace.room_bytes(0, false) {
-        return Err(Error::OutOfMemory);
+        return Err(Error::OutOfMemory.into());
     }
     worker.hub.process.memory_headroom.before_large_write(keyspace, wanted_bytes);
     Ok(())
@@ -108,7 +109,7 @@ fn is_on_other_node(hub: &Hub, db: usize) -> bool {
     hub.keyspace.map_of(db).database_slot().is_some_and(|slot| !hub.cluster.router.serves(slot))
 }
 
-/// Evicts keys until a command can add `wanted_bytes`.
+/// Evicts keys until a command can add `wanted_bytes`. The first such command may have to wait for a dictionary instead.
 #[inline(never)]
 fn evict(
     worker: &mut WorkerLocal,
@@ -116,18 +117,21 @@ fn evict(
     command: &Command,
     args: Args<'_>,
     wanted_bytes: usize,
-) -> Result<(), Error> {
+) -> Result<(), AdmitError> {
     let keyspace = &worker.hub.keyspace;
+    if keyspace.awaits_training(wanted_bytes) {
+        return Err(AdmitError::Retry);
+    }
     let shard = match command.spec.single_key {
         0 => keyspace.map_of(db).any_shard(worker.state.now_ms),
         at => keyspace.map_of(db).key(&args[at]).shard,
     };
     let threshold_ms = worker.state.config().latency_monitor_threshold;
     if threshold_ms == 0 {
-        return keyspace.evict_for(shard, wanted_bytes).map_err(|_| Error::OutOfMemory);
+        return keyspace.evict_for(shard, wanted_bytes).map_err(|_| Error::OutOfMemory.into());
     }
     let began_ns = worker.state.clock.mono_ns();
-    let outcome = keyspace.evict_for(shard, wanted_bytes).map_err(|_| Error::OutOfMemory);
+    let outcome = keyspace.evict_for(shard, wanted_bytes).map_err(|_| Error::OutOfMemory.into());
     let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
     worker.hub.stats.latency.record("eviction-cycle", threshold_ms, took_ns, worker.state.now_ms);
     outcome

@@ -17,15 +17,27 @@ mod version;
 
 use std::path::Path;
 
+use crate::choices::Compression;
 use crate::sources::{Setting, Source};
 
-/// The server for which the settings were written. It decides the defaults for the network and the disk.
+/// The server for which the settings were written. It decides the defaults for the network, the disk and compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
     #[default]
     Larder,
     /// The program was called as `redis-server`, or it reads a `redis.conf`.
     Redis,
+}
+
+impl Dialect {
+    /// The default of `compression`. The disk of a Redis is sized for a snapshot of about `maxmemory`, and that of a
+    /// server with compressed values is several times larger.
+    pub(crate) fn default_compression(self) -> Compression {
+        match self {
+            Self::Larder => Compression::Auto,
+            Self::Redis => Compression::No,
+        }
+    }
 }
 
 /// `Redis` or `Valkey`, if a word of the command line names its server, with or without a directory.

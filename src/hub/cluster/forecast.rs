@@ -103,16 +103,21 @@ impl Hub {
         }
     }
 
+    /// The free space on the disk of `dir`; `None` if the system cannot tell, as without `dir`.
+    pub fn free_disk_bytes(&self) -> Option<u64> {
+        let disk = statvfs(self.config.load().dir.as_str()).ok()?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     /// Whether `dir` has room for all keys. It logs a warning if not.
     fn has_room_for_snapshot(&self) -> bool {
         let config = self.config.load();
-        let free_bytes =
-            statvfs(config.dir.as_str()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let free_bytes = self.free_disk_bytes().unwrap_or(0);
         // The new snapshot takes the place of an earlier one, which a node would never load.
         let earlier =
             config.snapshot_path().and_then(|path| fs::metadata(path).ok()).filter(|file| file.nlink() == 1);
         let free_bytes = free_bytes.saturating_add(earlier.map_or(0, |file| file.len()));
-        let has_room = free_bytes >= self.keyspace.used_bytes();
+        let has_room = free_bytes >= self.keyspace.plain_bytes();
         if !has_room {
             tracing::warn!("{} has no room for a snapshot; draining instead", config.dir);
         }

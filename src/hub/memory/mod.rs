@@ -14,10 +14,11 @@ use crate::events::action::Cause;
 use crate::scripting::Scripting;
 
 impl Hub {
-    /// Counts the memory that clients share, adjusts the headroom, and warns if an import causes evictions. Call it from
-    /// one thread, a few times per second.
+    /// Counts the memory that clients share, adjusts the headroom, starts a training that is due, and warns if an import
+    /// causes evictions. Call it from one thread, a few times per second.
     pub fn check_memory(&self) {
         self.keyspace.tick_curve(self.stats.reads(), self.clock.wall_ms());
+        self.keyspace.tick_compression(self.clock.wall_ms());
         let share_bytes = self.config.load().shared_limit_bytes();
         self.tracking.set_max_bytes(share_bytes as usize);
         // One large script may exceed the share until the next one arrives. Other clients must not be evicted for it.

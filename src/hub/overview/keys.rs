@@ -111,8 +111,14 @@ fn measure<'a>(hub: &Hub, db: usize, name: &'a [u8]) -> Option<SampledEntry<'a>>
     let now_ms = hub.clock.wall_ms();
     hub.keyspace.with_key(db, name, |store, key| {
         let found = store.peek_live(key, now_ms).filter(|_| hub.cluster.router.serves(key.slot))?;
-        let bytes = store.entry_bytes(found) as u64;
-        Some(SampledEntry { db, key: name, bytes, has_ttl: store.expires_at_ms(found).is_some(), weight: 1 })
+        Some(SampledEntry {
+            db,
+            key: name,
+            bytes: store.entry_bytes(found) as u64,
+            plain_bytes: store.plain_entry_bytes(found) as u64,
+            has_ttl: store.expires_at_ms(found).is_some(),
+            weight: 1,
+        })
     })?
 }
 

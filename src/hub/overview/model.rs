@@ -32,6 +32,9 @@ pub struct Overview {
     pub has_names: bool,
     /// The sum of all nodes. `keys` counts no replicas, and `p99_us` is that of the slowest node.
     pub total: Load,
+    /// The sum of all nodes.
+    #[serde(default)]
+    pub compression: CompressionEffect,
     /// Loads from the source of the data that GUARD and GETLEASE have saved since the start of the nodes.
     pub saved_loads: u64,
     /// The last minutes, in steps of a second.
@@ -97,6 +100,15 @@ impl Load {
         let reads = self.hits + self.misses;
         (reads > 0.0).then(|| self.hits / reads)
     }
+}
+
+/// The gain and the cost of compression, on a node or on all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CompressionEffect {
+    /// Without compression, the keys would need this much more than [`Load::used_bytes`].
+    pub saved_bytes: u64,
+    /// The CPU time of the last seconds, as a share of one core.
+    pub cores: f64,
 }
 
 /// Numbers for consecutive steps of time, the oldest first. All columns have the same length, which is shorter while
@@ -176,6 +188,8 @@ pub struct NodeRow {
     /// Hash slots of which it is an in-sync replica.
     pub replica_slots: u32,
     pub load: Option<Load>,
+    #[serde(default)]
+    pub compression: CompressionEffect,
 }
 
 /// Consecutive hash slots with the same owner and target. Nodes are positions in [`Overview::nodes`].
@@ -274,7 +288,7 @@ pub struct BusyClient {
 /// The result of one check of the setup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// `Lost keys`, `Settings`, `Snapshot`, `Certificate` or `Zones`. A check that does not apply is left out.
+    /// `Lost keys`, `Settings`, `Snapshot`, `Disk`, `Certificate` or `Zones`. A check that does not apply is left out.
     pub subject: String,
     pub is_ok: bool,
     /// One line without a final period.
@@ -288,8 +302,11 @@ pub struct Check {
 pub struct Advice {
     /// From a quarter to four times the present limit, ascending; empty until the nodes have seen enough reads.
     pub curve: Vec<CurvePoint>,
-    /// The curve in complete sentences, or the reason why there is none yet.
+    /// The curve in complete sentences, or the reason why there is none yet. The gain of compression follows if that is off.
     pub sentences: Vec<String>,
+    /// Whether a node still estimates the gain of compression, so that a later overview will have more sentences.
+    #[serde(default)]
+    pub is_incomplete: bool,
     /// Sentences on the prefixes for which GUARD has waited in vain, or has stopped waiting.
     #[serde(default)]
     pub waits: Vec<String>,

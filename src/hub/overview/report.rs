@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::events::Event;
 use crate::overview::keys::KeyUsage;
-use crate::overview::model::{BusyClient, Condition, Load, Series, SlowCommand, WaitRow};
+use crate::overview::model::{BusyClient, CompressionEffect, Condition, Load, Series, SlowCommand, WaitRow};
 use larder_cluster::health::Health;
 use larder_cluster::id::NodeId;
 
@@ -39,20 +39,54 @@ pub struct Report {
     /// The frozen form of a report lacks it, so it travels behind that. A node that does not know it ignores the rest.
     #[serde(skip)]
     pub waits: Vec<WaitRow>,
+    /// It travels behind `waits`, in the same way.
+    #[serde(skip)]
+    pub storage: Storage,
 }
 
 impl Report {
     /// The report as it travels between nodes.
     pub fn encode(&self) -> Vec<u8> {
         // Encoding plain fields into memory cannot fail.
-        postcard::to_allocvec(&(self, &self.waits)).unwrap_or_default()
+        postcard::to_allocvec(&(self, &self.waits, &self.storage)).unwrap_or_default()
     }
 
     /// Reads the result of [`Self::encode`]; `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
-        Some(Self { waits: postcard::from_bytes(rest).unwrap_or_default(), ..report })
+        let (waits, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+        Some(Self { waits, storage: postcard::from_bytes(rest).unwrap_or_default(), ..report })
     }
+}
+
+/// The compression of a node, and the room for its snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Storage {
+    pub compression: CompressionEffect,
+    pub gain: Gain,
+    /// `None` unless the node saves snapshots without a command.
+    pub disk: Option<DiskRoom>,
+}
+
+/// The memory that a node with `compression no` would save with compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Gain {
+    /// The node may compress already, is less than half full, or has too few strings.
+    #[default]
+    Unknown,
+    /// Its first estimate is under way.
+    Pending,
+    Estimated {
+        used_bytes: u64,
+        saved_bytes: u64,
+    },
+}
+
+/// The estimated size of a node's next snapshot, and the free space on the disk of `dir`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskRoom {
+    pub needed_bytes: u64,
+    pub free_bytes: u64,
 }
 
 /// One node's part of the checks.

@@ -167,6 +167,9 @@ catalog! {
         Gauge "larder_memory_used_bytes" []
             "Memory used that counts towards maxmemory."
             |now| now.hub.keyspace.used_bytes();
+        Gauge "larder_memory_plain_bytes" []
+            "Memory that the keys would use without compression. A snapshot is about as large."
+            |now| now.hub.keyspace.plain_bytes();
         Gauge "larder_memory_pinned_bytes" []
             "Memory of the keys with the rule EVICT no. Their writes fail above half of maxmemory."
             |now| now.hub.keyspace.pinned_bytes();
@@ -179,6 +182,30 @@ catalog! {
         Gauge "larder_memory_reserved_bytes" []
             "Part of maxmemory withheld from data for clients, or because resident memory exceeds its target."
             |now| now.hub.keyspace.reserved_bytes();
+        Gauge "larder_compressed_values" []
+            "Strings that are compressed, including copies."
+            |now| now.compression.values;
+        Gauge "larder_compressed_plain_bytes" []
+            "Length of the compressed strings, as clients read them."
+            |now| now.compression.plain_bytes;
+        Gauge "larder_compressed_stored_bytes" []
+            "Length of the compressed strings, as they are stored."
+            |now| now.compression.stored_bytes;
+        Gauge "larder_compression_dictionary_bytes" []
+            "Memory of the dictionaries for compression. It is part of the used memory."
+            |now| now.compression.dictionary_bytes;
+        Counter "larder_compression_trainings_total" []
+            "Trainings of a dictionary."
+            |now| now.compression.trainings;
+        Counter "larder_compression_failed_trainings_total" []
+            "Trainings of a dictionary that have failed. The log has the cause."
+            |now| now.compression.failed_trainings;
+        Counter "larder_compression_cpu_seconds_total" []
+            "CPU time spent to compress and expand values and to train dictionaries, estimated from a sample."
+            |now| ns_as_seconds(now.compression.cpu_ns);
+        Counter "larder_compression_unreadable_values_total" []
+            "Compressed values that did not expand, and were treated as missing."
+            |now| now.compression.unreadable_values;
         Gauge "process_resident_memory_bytes" []
             "Resident memory of the process."
             |_| OS.resident_bytes();

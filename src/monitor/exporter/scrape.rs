@@ -17,6 +17,7 @@ use larder_hub::cluster::NodeStatus;
 use larder_hub::mailboxes::persistence::{LoadStatus, SaveStatus};
 use larder_hub::stats::workers::{CommandTotals, Totals, WorkerStats};
 use larder_hub::tracking::TrackingTotals;
+use larder_store::compression::CompressionStats;
 
 /// The input of every reader. A number that only one metric needs is not here: its row reads it from `hub`.
 pub(crate) struct Scrape<'a> {
@@ -31,6 +32,7 @@ pub(crate) struct Scrape<'a> {
     pub totals: Totals,
     pub health: Health,
     pub tracking: TrackingTotals,
+    pub compression: CompressionStats,
     pub save: SaveStatus,
     pub load: LoadStatus,
     /// Empty for a single server, as is `status`.
@@ -70,6 +72,7 @@ impl<'a> Scrape<'a> {
             totals: hub.stats.totals(),
             health: hub.health(),
             tracking: hub.tracking.totals(),
+            compression: hub.keyspace.compression_stats(),
             save,
             load,
             view: hub.cluster.router.view(),

@@ -1,5 +1,5 @@
-//! Checks of the setup: settings that differ between nodes, snapshots, certificates, and copies that share a zone.
-//! Recent losses of keys are shown in the same way.
+//! Checks of the setup: settings that differ between nodes, snapshots and their disks, certificates, and copies that share
+//! a zone. Recent losses of keys are shown in the same way.
 //!
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use larder_base::text::{counted, duration, printable};
+use larder_base::text::{counted, duration, printable, size};
 use larder_cluster::slot_table::SlotTable;
 use larder_config::Config;
 use larder_config::params::PARAMS;
@@ -15,10 +15,12 @@ use larder_config::tls::EXPIRY_WARNING_MS;
 use larder_hub::Hub;
 use larder_hub::events::{Event, losses};
 use larder_hub::overview::model::Check;
-use larder_hub::overview::report::{Certificate, Setup, Snapshot};
+use larder_hub::overview::report::{Certificate, DiskRoom, Setup, Snapshot};
 
 /// Nodes, zones or parameters that a finding names in one list. It counts the others.
 const LISTED_MAX: usize = 3;
+/// A disk needs room for the next snapshot and for this part of it, so that the warning comes while the keys still fit.
+const DISK_MARGIN_DIVISOR: u64 = 4;
 /// Parameters with the name of another server or its user. Only a single server uses them.
 const PRIMARY_PARAMETERS: [&str; 2] = ["replicaof", "masteruser"];
 /// The parameter with prefixes of keys. Nodes compare a checksum of its value.
@@ -36,6 +38,15 @@ pub(crate) fn own_setup(hub: &Hub) -> Setup {
     let certificate = first_expiry
         .map(|expiry| Certificate { parameter: expiry.parameter.to_owned(), expires_ms: expiry.at_ms });
     Setup { settings: shared_settings(&config), snapshot, certificate }
+}
+
+/// The room for the next snapshot of this node. The last one stays until that is complete, so its space is not free.
+pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
+    let config = hub.config.load();
+    if config.dir.is_empty() || !config.saves_unasked() {
+        return None;
+    }
+    Some(DiskRoom { needed_bytes: hub.keyspace.plain_bytes(), free_bytes: hub.free_disk_bytes()? })
 }
 
 fn shared_settings(config: &Config) -> BTreeMap<String, String> {
@@ -63,6 +74,7 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
 pub(crate) struct CheckedNode<'a> {
     pub name: &'a str,
     pub setup: &'a Setup,
+    pub disk: Option<DiskRoom>,
 }
 
 /// Runs the checks that apply, and returns the failed ones first. A single server has no `table`.
@@ -70,6 +82,7 @@ pub(crate) fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: 
     let results = [
         check_settings(nodes),
         check_snapshots(nodes, now_ms),
+        check_disks(nodes),
         check_certificates(nodes, now_ms),
         table.and_then(check_zones),
     ];
@@ -160,6 +173,27 @@ fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
     Some(passed("Snapshot", finding))
 }
 
+/// Shows the node with the least room to spare.
+fn check_disks(nodes: &[CheckedNode<'_>]) -> Option<Check> {
+    let spare_bytes = |disk: &DiskRoom| {
+        let margin_bytes = disk.needed_bytes / DISK_MARGIN_DIVISOR;
+        i128::from(disk.free_bytes) - i128::from(disk.needed_bytes) - i128::from(margin_bytes)
+    };
+    let disks = nodes.iter().filter_map(|node| Some((node.name, node.disk?)));
+    let (name, disk) = disks.min_by_key(|(_, disk)| spare_bytes(disk))?;
+    let finding = format!(
+        "The next snapshot of {name} needs about {}, and its disk has {} free",
+        size(disk.needed_bytes),
+        size(disk.free_bytes)
+    );
+    if spare_bytes(&disk) >= 0 {
+        return Some(passed("Disk", finding));
+    }
+    let next_step = "Enlarge the disk of dir, or lower maxmemory; a snapshot has the plain values, and the last one \
+        stays until the next is complete";
+    Some(failed("Disk", finding, next_step.to_owned()))
+}
+
 fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
     let certificates = || nodes.iter().filter_map(|node| Some((node.name, node.setup.certificate.as_ref()?)));
     let (_, first) = certificates().min_by_key(|(_, certificate)| certificate.expires_ms)?;
@@ -205,7 +239,9 @@ fn check_zones(table: &SlotTable) -> Option<Check> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Certificate, CheckedNode, Setup, Snapshot, check_losses, list, run, shared_settings};
+    use super::{
+        Certificate, CheckedNode, DiskRoom, Setup, Snapshot, check_losses, list, run, shared_settings,
+    };
     use larder_base::limits::REPLICAS_MAX;
     use larder_cluster::id::NodeProcess;
     use larder_cluster::placement::NO_OWNER;
@@ -230,7 +266,7 @@ mod tests {
         let nodes: Vec<CheckedNode<'_>> = ["a", "b", "c"]
             .into_iter()
             .zip(setups)
-            .map(|(name, setup)| CheckedNode { name, setup })
+            .map(|(name, setup)| CheckedNode { name, setup, disk: None })
             .collect();
         run(&nodes, None, NOW_MS)
     }
@@ -300,6 +336,22 @@ mod tests {
         assert_eq!(none, (true, "No snapshot was saved since the start of b".to_owned()));
         let failed = result(&beside(saved(Some(0), true))[..1], "Snapshot");
         assert_eq!(failed, (false, "The last snapshot has failed on b".to_owned()));
+    }
+
+    #[test]
+    fn a_disk_fails_before_the_next_snapshot_exceeds_it() {
+        let setup = Setup::default();
+        let node = |name, free_bytes| CheckedNode {
+            name,
+            setup: &setup,
+            disk: Some(DiskRoom { needed_bytes: 8 << 30, free_bytes }),
+        };
+        for (free_gb, is_ok) in [(10u64, true), (9, false), (1, false)] {
+            let found = run(&[node("a", 100 << 30), node("b", free_gb << 30)], None, NOW_MS);
+            let finding =
+                format!("The next snapshot of b needs about 8 GB, and its disk has {free_gb} GB free");
+            assert_eq!(result(&found, "Disk"), (is_ok, finding));
+        }
     }
 
     #[test]

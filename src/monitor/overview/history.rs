@@ -2,6 +2,8 @@
 //!
 //! Steps begin at multiples of their duration in Unix time, so the steps of all nodes can be added.
 
+use std::collections::VecDeque;
+
 use larder_hub::Hub;
 use larder_hub::overview::model::{Load, Series};
 use larder_hub::stats::histogram::Distribution;
@@ -18,6 +20,8 @@ pub(crate) const RECENT: Resolution = Resolution { step_ms: 1_000, steps_max: 30
 pub(crate) const HOUR: Resolution = Resolution { step_ms: 10_000, steps_max: 360 };
 /// Steps of [`RECENT`] of which the present rates are the mean.
 const PRESENT_STEPS: usize = 3;
+/// Readings of the CPU time of compression, a second apart, from which its present cost follows.
+const CPU_READINGS_MAX: usize = 11;
 /// A sum ends with the last step that all nodes have, but waits for no node that lags by more steps than this.
 const LAG_STEPS_MAX: u64 = 3;
 
@@ -30,18 +34,32 @@ struct Counters {
     used_bytes: u64,
 }
 
+/// The CPU time of compression since the start, at a time of the monotonic clock.
+#[derive(Clone, Copy, Debug)]
+struct CpuReading {
+    at_ns: u64,
+    cpu_ns: u64,
+}
+
 /// The history of this node.
 #[derive(Debug)]
 pub(crate) struct History {
     recent: Recorder,
     hour: Recorder,
     evictions: u64,
+    /// The oldest first.
+    compression: VecDeque<CpuReading>,
 }
 
 impl History {
     /// A history that begins now, before the first request.
     pub(crate) fn new(now_ms: u64) -> Self {
-        Self { recent: Recorder::new(RECENT, now_ms), hour: Recorder::new(HOUR, now_ms), evictions: 0 }
+        Self {
+            recent: Recorder::new(RECENT, now_ms),
+            hour: Recorder::new(HOUR, now_ms),
+            evictions: 0,
+            compression: VecDeque::new(),
+        }
     }
 
     /// Records the steps that have ended. Call it just after each full second.
@@ -69,6 +87,19 @@ impl History {
         let now_ms = hub.clock.wall_ms();
         self.recent.record(&counters, now_ms);
         self.hour.record(&counters, now_ms);
+        if self.compression.len() == CPU_READINGS_MAX {
+            self.compression.pop_front();
+        }
+        let cpu_ns = hub.keyspace.compression_stats().cpu_ns;
+        self.compression.push_back(CpuReading { at_ns: hub.clock.mono_ns(), cpu_ns });
+    }
+
+    /// The CPU time of compression in the last seconds, as a share of one core.
+    pub(crate) fn compression_cores(&self) -> f64 {
+        let (Some(first), Some(last)) = (self.compression.front(), self.compression.back()) else {
+            return 0.0;
+        };
+        last.cpu_ns.saturating_sub(first.cpu_ns) as f64 / (last.at_ns - first.at_ns).max(1) as f64
     }
 
     pub(crate) fn recent(&self) -> &Series {

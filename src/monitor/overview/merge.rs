@@ -8,14 +8,16 @@ use crate::overview::advice::{advise, describe_use};
 use crate::overview::checks::{self, CheckedNode};
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
-use crate::overview::waits;
+use crate::overview::{gain, waits};
 use larder_cluster::forecast::Obstacle;
 use larder_cluster::health::{Health, Verdict};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 use larder_hub::events;
 use larder_hub::overview::keys::{ROWS_MAX, main_prefixes};
-use larder_hub::overview::model::{Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series};
+use larder_hub::overview::model::{
+    CompressionEffect, Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series,
+};
 use larder_hub::overview::report::Report;
 
 /// Processes that have ended or do not answer, whose last report is kept for its history and events.
@@ -67,8 +69,10 @@ impl Reports {
         let nodes = node_rows(&view, &current, &former);
         let layout = view.table.map(|table| Layout::new(table, &nodes));
         let prefixes = merge_prefixes(&current);
-        let checked: Vec<CheckedNode<'_>> =
-            current.iter().map(|report| CheckedNode { name: &report.name, setup: &report.setup }).collect();
+        let checked: Vec<CheckedNode<'_>> = current
+            .iter()
+            .map(|report| CheckedNode { name: &report.name, setup: &report.setup, disk: report.storage.disk })
+            .collect();
         let health = worst_health(&view.health, &current);
         let mut overview = Overview {
             at_ms: view.now_ms,
@@ -82,6 +86,7 @@ impl Reports {
             connect: view.connect,
             has_names: true,
             total: total_load(&current),
+            compression: total_compression(&current),
             saved_loads: current.iter().map(|report| report.saved_loads).fold(0, u64::saturating_add),
             recent: sum_series(RECENT, |report| &report.recent),
             hour: sum_series(HOUR, |report| &report.hour),
@@ -103,6 +108,7 @@ impl Reports {
         if overview.advice.curve.is_empty() {
             overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
         }
+        gain::add_advice(&mut overview.advice, current.iter().map(|report| report.storage.gain));
         overview.stop_obstacle = stop_obstacle(&overview, view.stop_obstacle);
         overview
     }
@@ -149,6 +155,15 @@ fn total_load(reports: &[&Report]) -> Load {
     }
     if reports.iter().any(|report| report.load.limit_bytes == 0) {
         total.limit_bytes = 0;
+    }
+    total
+}
+
+fn total_compression(reports: &[&Report]) -> CompressionEffect {
+    let mut total = CompressionEffect::default();
+    for effect in reports.iter().map(|report| report.storage.compression) {
+        total.saved_bytes = total.saved_bytes.saturating_add(effect.saved_bytes);
+        total.cores += effect.cores;
     }
     total
 }

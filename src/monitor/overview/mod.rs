@@ -7,10 +7,12 @@
 //! - `merge`: the overview from all reports, with the rows of the `nodes`
 //! - `checks`: checks of the setup
 //! - `advice`: the worth of more or less memory, and suggested rules
+//! - `gain`: the memory that compression would save where it is off
 //! - `waits`: the waits in vain under GUARD, and the advice on them
 
 mod advice;
 mod checks;
+mod gain;
 mod history;
 mod merge;
 mod nodes;
@@ -29,6 +31,7 @@ use tokio::runtime::Builder;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
+use crate::overview::gain::GainEstimator;
 use crate::overview::history::{History, RECENT};
 use crate::overview::merge::{OwnView, Reports};
 use larder_base::rng::Rng;
@@ -71,12 +74,14 @@ async fn record_history(hub: &Hub, history: &RefCell<History>) {
 async fn make_reports(hub: &Arc<Hub>, history: &RefCell<History>) {
     let mut clients = ClientRates::default();
     let mut examination = Examination::default();
+    let mut estimator = GainEstimator::default();
     loop {
         hub.overviews.own_report.wanted().await;
         let begun_ns = hub.clock.mono_ns();
         let usage = examination.latest(hub).await;
         let health = hub.health();
-        let report = Arc::new(report::own_report(hub, &history.borrow(), &mut clients, usage));
+        let gain = estimator.latest(hub);
+        let report = Arc::new(report::own_report(hub, &history.borrow(), &mut clients, usage, gain));
         increment(&hub.overviews.reports_made);
         hub.overviews.own_report.publish(TimedReport { report, begun_ns, health });
     }

@@ -29,6 +29,7 @@ pub(crate) fn reported_row(report: &Report) -> NodeRow {
         waits_for: report.waits_for.clone(),
         started_ms: Some(report.started_ms),
         load: Some(report.load),
+        compression: report.storage.compression,
         ..NodeRow::default()
     }
 }

@@ -9,11 +9,17 @@ use larder_hub::Hub;
 use larder_hub::cluster::NodeState;
 use larder_hub::overview::clients::ClientRates;
 use larder_hub::overview::keys::{KeyUsage, ROWS_MAX};
-use larder_hub::overview::model::{Condition, Load, SlowCommand};
-use larder_hub::overview::report::Report;
+use larder_hub::overview::model::{CompressionEffect, Condition, Load, SlowCommand};
+use larder_hub::overview::report::{Gain, Report, Storage};
 
 /// The present report. It takes no lock of a shard.
-pub(crate) fn own_report(hub: &Hub, history: &History, clients: &mut ClientRates, usage: KeyUsage) -> Report {
+pub(crate) fn own_report(
+    hub: &Hub,
+    history: &History,
+    clients: &mut ClientRates,
+    usage: KeyUsage,
+    gain: Gain,
+) -> Report {
     let name = hub.node_name();
     let (condition, waits_for) = condition(hub);
     Report {
@@ -41,6 +47,14 @@ pub(crate) fn own_report(hub: &Hub, history: &History, clients: &mut ClientRates
         clients: clients.busiest(hub, &name),
         setup: checks::own_setup(hub),
         waits: waits::own_rows(hub),
+        storage: Storage {
+            compression: CompressionEffect {
+                saved_bytes: hub.keyspace.compression_stats().saved_bytes(),
+                cores: history.compression_cores(),
+            },
+            gain,
+            disk: checks::own_disk(hub),
+        },
         name,
     }
 }

@@ -39,7 +39,7 @@ const label = (node) => element("span.node", { "--colour": colour(node) }, node?
 
 export function showNodes({ nodes, is_cluster, at_ms }) {
   assignColours(nodes);
-  const ofLoad = (text) => (node) => (node.load ? text(node.load) : NO_VALUE);
+  const ofLoad = (text) => (node) => (node.load ? text(node.load, node) : NO_VALUE);
   const columns = [
     { title: "Name", class: "identity", cell: identity },
     { title: "State", class: "state", cell: (node) => state(node, at_ms) },
@@ -80,12 +80,14 @@ function state(node, nowMs) {
   ];
 }
 
-function memory({ used_bytes, limit_bytes }) {
-  if (limit_bytes === 0) return size(used_bytes);
+function memory({ used_bytes, limit_bytes }, { compression: { saved_bytes } }) {
+  const holds = saved_bytes > 0 && element("small", {}, `holds ${size(used_bytes + saved_bytes)}`);
+  if (limit_bytes === 0) return [size(used_bytes), holds];
   return [
     size(used_bytes),
     element("span.quiet", {}, ` of ${size(limit_bytes)}`),
     bar(used_bytes / limit_bytes),
+    holds,
   ];
 }
 

@@ -1,7 +1,7 @@
 // The state in words: the verdict, the events and the checks.
 
 import { byId, element, render, renderPanel } from "./dom.js";
-import { count, counted, elapsed, timeOfDay, timeOrDate } from "./format.js";
+import { count, counted, elapsed, percent, size, timeOfDay, timeOrDate } from "./format.js";
 import { heading, nextStep, quiet, withCommands } from "./parts.js";
 
 const VERDICTS = {
@@ -51,8 +51,13 @@ function showBanner({ word, tone }, sentence, details, figures) {
   render(byId("verdict"), element("div", {}, headline, details), figures);
 }
 
-function notes({ is_cluster, health, survivable_failures, stop_obstacle, checks }) {
+function notes({ is_cluster, health, survivable_failures, stop_obstacle, checks, total, compression }) {
   const sentences = [];
+  if (compression.saved_bytes > 0) {
+    const plain = size(total.used_bytes + compression.saved_bytes);
+    sentences.push(`The cache holds ${plain} in ${size(total.used_bytes)}. `);
+    sentences.push(`Compression takes ${percent(compression.cores)} of a core. `);
+  }
   if (is_cluster && health !== "down") {
     const failures =
       survivable_failures > 0 ? counted(survivable_failures, "more failure") : "no further failure";

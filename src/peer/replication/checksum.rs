@@ -70,7 +70,7 @@ fn cost(hub: &Hub, slot: Slot) -> usize {
     let number = keyspace.shard_map().slot_in_shard(slot);
     keyspace.try_lock(keyspace.shard_map().shard_of(slot)).map_or(0, |mut shard| {
         let db = shard.db(MIGRATION_DB);
-        db.slot_entries(number).max(db.slot_bytes(number) / KEY_BYTES)
+        db.slot_entries(number).max(db.plain_slot_bytes(number) / KEY_BYTES)
     })
 }
 

@@ -7,7 +7,7 @@ use crate::rpc::message::{CopyRequest, RpcResponse};
 use crate::slots::claim::Claim;
 use crate::slots::followed::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
-use crate::task_yield::{wait_for_shards, yield_to_others};
+use crate::task_yield::{wait_for_shards, wait_for_training, yield_to_others};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
@@ -114,6 +114,7 @@ impl IncomingCopy {
         let _claim = self.claim()?;
         let mut rest = records;
         while !rest.is_empty() {
+            wait_for_training(&self.hub.keyspace).await;
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
             match self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {

@@ -123,7 +123,7 @@ fn edits_keep_the_attributes_and_drop_the_cost() {
         assert_eq!(attributes_of(&db, &key), all_attributes());
         db.set_expiry(&key, db.peek(&key).expect("it exists"), None).expect("room");
         assert_eq!(attributes_of(&db, &key), encode(0, COST_MS, &["red", "blue"]));
-        assert_eq!(db.string(db.peek(&key).expect("it exists")), value);
+        assert_eq!(&*db.plain_string(db.peek(&key).expect("it exists")).expect("a string"), value);
     }
 }
 
@@ -235,7 +235,10 @@ fn a_write_replaces_a_stale_entry() {
     let db = shard.db(0);
     db.validate();
     let found = db.peek(&db.table.shard_map.key(b"k")).expect("it was set");
-    assert_eq!((db.entries(), db.string(found), db.metadata(found)), (1, &b"new"[..], Metadata::default()));
+    assert_eq!(
+        (db.entries(), &*db.plain_string(found).expect("a string"), db.metadata(found)),
+        (1, &b"new"[..], Metadata::default())
+    );
 }
 
 #[test]

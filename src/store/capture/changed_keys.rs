@@ -111,6 +111,7 @@ impl ShardChanges<'_> {
         let mut guard = self.keyspace.lock(self.shard);
         let mut changed = Vec::new();
         let mut bytes = 0;
+        let mut buffer = Vec::new();
         if self.keyspace.is_reserved(self.shard) {
             return Ok(changed);
         }
@@ -124,8 +125,10 @@ impl ShardChanges<'_> {
             let db = guard.db(*number);
             let found = db.peek_live(&db.table.shard_map.key(&name), now_ms);
             let mut value = Vec::new();
-            if let Some(found) = found {
-                rdb::encode(db.value(found), dialect, &mut value);
+            if let Some(found) = found
+                && let Some(plain) = db.plain_value(found, &mut buffer)
+            {
+                rdb::encode(plain, dialect, &mut value);
                 put_attributes(&mut value, db.attributes(found));
             }
             let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));

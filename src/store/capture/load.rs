@@ -53,6 +53,7 @@ impl Keyspace {
     /// keys for which there is no room.
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
+        self.train_if_needed(wanted_bytes);
         let lock = |victim| Some(self.lock(victim));
         if self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock) == Err(OutOfMemory) {
             return keys.drain(..).count();

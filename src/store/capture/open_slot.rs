@@ -43,7 +43,7 @@ pub(crate) struct OpenSlot {
 }
 
 impl OpenSlot {
-    /// `db_bytes` is the memory of the slot's database in its shard.
+    /// `db_bytes` is the memory of the slot's database in its shard, with plain values.
     pub(super) fn new(slot: LocalSlot, dialect: Dialect, now_ms: u64, db_bytes: usize) -> Self {
         let preserved_max_bytes = PRESERVED_MAX_BYTES.max(db_bytes / PRESERVED_MAX_SHARE);
         Self { slot, dialect, now_ms, next_hash: Some(0), preserved_max_bytes, ..Self::default() }

@@ -193,7 +193,12 @@ fn begin_record(
         Some(value) if rdb::needs_parts(value) => {
             return out.push(meta, key, |out| rdb::encode_step(value, dialect, None, out));
         }
-        _ => out.push(meta, key, |out| rdb::encode(table.value(handle), dialect, out)),
+        _ => {
+            let mut buffer = Vec::new();
+            // A damaged value is left out, as if it had been evicted.
+            let value = table.plain_value(handle, &mut buffer)?;
+            out.push(meta, key, |out| rdb::encode(value, dialect, out));
+        }
     }
     None
 }

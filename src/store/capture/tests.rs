@@ -66,7 +66,7 @@ fn contents(keyspace: &Keyspace) -> Contents {
     let keys = shard.dbs().flat_map(|(number, db)| (0..2 * KEYS).map(move |key| (number, db, name(key))));
     let digest = |(number, db, name): (usize, &Db, Vec<u8>)| {
         let found = db.peek(&db.table.shard_map.key(&name))?;
-        Some(((number, name), of_value(db.value(found), 1, 0)))
+        Some(((number, name), of_value(db.plain_value(found, &mut Vec::new())?, 1, 0)))
     };
     keys.filter_map(digest).collect()
 }

@@ -102,7 +102,7 @@ impl<'a> SnapshotWalk<'a> {
         let mut progress = SlotProgress::Done;
         for &number in &used {
             let db = shard.db(number);
-            let mut open = OpenSlot::new(slot, self.dialect, now_ms, db.used_bytes());
+            let mut open = OpenSlot::new(slot, self.dialect, now_ms, db.plain_bytes());
             if number == used[0] {
                 out.select(number);
                 progress = open.step(&db.table, out);

@@ -69,6 +69,7 @@ pub struct ReadTotals {
 pub(super) struct Setup {
     pub limit_bytes: u64,
     pub policy: Policy,
+    pub compression: u64,
 }
 
 impl Setup {

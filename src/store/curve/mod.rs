@@ -57,6 +57,8 @@ impl SampledKey {
 pub(crate) struct RealCache {
     pub limit_bytes: u64,
     pub policy: Policy,
+    /// Changes when compression changes the sizes of existing entries.
+    pub compression: u64,
     /// The part of the limit that is left for the entries of the node's own slots.
     pub room_bytes: f64,
     pub reads: ReadTotals,
@@ -73,7 +75,7 @@ pub struct Curve {
 impl Default for Curve {
     /// Samples no key until the first tick.
     fn default() -> Self {
-        let setup = Setup { limit_bytes: 0, policy: Policy::default() };
+        let setup = Setup { limit_bytes: 0, policy: Policy::default(), compression: 0 };
         let forecast = Forecast::new(setup, ReadTotals::default(), 0);
         Self { hash_bound: AtomicU64::new(0), forecast: Box::new(Mutex::new(forecast)) }
     }
@@ -125,9 +127,10 @@ impl Curve {
         self.forecast.lock().bytes()
     }
 
-    /// Follows the real cache. The simulations begin again after a change of the limit or the policy.
+    /// Follows the real cache. The simulations begin again after a change of the limit, the policy or the dictionary.
     pub(crate) fn tick(&self, real: RealCache, now_ms: u64) {
-        let setup = Setup { limit_bytes: real.limit_bytes, policy: real.policy };
+        let setup =
+            Setup { limit_bytes: real.limit_bytes, policy: real.policy, compression: real.compression };
         let mut forecast = self.forecast.lock();
         if forecast.setup != setup {
             *forecast = Forecast::new(setup, real.reads, now_ms);

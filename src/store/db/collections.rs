@@ -77,17 +77,18 @@ impl From<ArenaFull> for EditError {
 }
 
 impl Db {
-    /// Copies an entry's value. Strings in objects are shared.
-    pub(crate) fn copy_value(&self, found: Found) -> Value {
+    /// Copies an entry's value. Strings in objects are shared, and compressed ones are expanded. `None` if such a one is
+    /// damaged.
+    pub(crate) fn copy_value(&self, found: Found) -> Option<Value> {
         let cell = self.table.arena.cell(self.handle(found));
-        match entry::kind(cell) {
-            EntryKind::Inline => Value::Str(bytes::Bytes::copy_from_slice(entry::payload(cell))),
+        Some(match entry::kind(cell) {
+            EntryKind::Inline | EntryKind::Compressed => Value::Str(self.string(found)?.to_bytes()?),
             EntryKind::Packed => {
                 let (encoding, bytes) = entry::packed(cell);
                 Value::from_packed(encoding, bytes.to_vec())
             }
             EntryKind::Object => self.table.objects.existing(entry::object_number(cell)).value.clone(),
-        }
+        })
     }
 
     /// Moves the value out of an entry's object; `None` if the entry has no object. The caller must remove the
@@ -126,7 +127,7 @@ impl Db {
             return Ok((edited.result, KeyOutcome::Created));
         };
         match entry::kind(self.table.arena.cell(self.handle(found))) {
-            EntryKind::Inline => Err(EditError::WrongType),
+            EntryKind::Inline | EntryKind::Compressed => Err(EditError::WrongType),
             EntryKind::Packed => self.edit_packed(key, found, now_ms, edit),
             EntryKind::Object => self.edit_owned(key, found, now_ms, edit),
         }

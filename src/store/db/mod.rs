@@ -6,6 +6,7 @@
 //! FieldExpiry       expiry/hash_fields.rs  the hashes by the expiration of their next field
 //! AttributeIndex    index/cache_tags.rs    the entries by their cache tags
 //! EvictionState     eviction/state.rs      policy, rules and queues
+//! Compressor        compression/           the dictionary for new strings, and the sweep
 //! ObserverRegistry  observe/registry.rs    WATCH, blocked clients, hidden slots, the log, snapshots and fill leases
 //! ```
 //!
@@ -14,6 +15,7 @@
 //! ```text
 //! read         look-ups, and all that an entry tells, including its string
 //! put          writes of whole entries
+//! compress     writes of compressed strings, and changes of a string's form
 //! string_edit  edits of strings
 //! collections  typed editing of the other values
 //! rename       RENAME, COPY and MOVE
@@ -30,6 +32,7 @@
 //! during a queue rebuild, evictable entries may be missing.
 
 pub mod collections;
+pub(crate) mod compress;
 mod notify;
 pub mod put;
 mod read;
@@ -37,7 +40,8 @@ mod remove;
 pub(crate) mod rename;
 pub mod string_edit;
 
-pub use self::read::{ReadEntry, StringValue};
+pub use self::read::ReadEntry;
+use crate::compression::compressor::Compressor;
 use crate::eviction::policy::Policy;
 use crate::eviction::state::EvictionState;
 use crate::expiry::hash_fields::FieldExpiry;
@@ -53,6 +57,7 @@ use crate::memory::sparse_blocks::DefragState;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::recent_misses::RecentMisses;
 use crate::observe::registry::ObserverRegistry;
+pub use crate::stored_string::StoredString;
 use crate::table::EntryTable;
 
 /// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers
@@ -97,6 +102,7 @@ pub struct Db {
     pub(crate) attribute_index: AttributeIndex,
     pub(crate) eviction: EvictionState,
     pub(crate) observers: ObserverRegistry,
+    pub(crate) compressor: Compressor,
     /// Source and progress of the entries' defragmentation.
     pub(crate) defrag: DefragState,
     /// The next defragmentation slice begins with the index, not with the entries.
@@ -122,6 +128,7 @@ impl Db {
             attribute_index: AttributeIndex::default(),
             eviction: EvictionState::new(policy),
             observers: ObserverRegistry::default(),
+            compressor: Compressor::default(),
             defrag: DefragState::default(),
             defrag_index_next: false,
             garbage: Vec::new(),
@@ -214,6 +221,17 @@ impl Db {
             * self.table.index.slot_len(slot)
     }
 
+    /// As [`Db::slot_bytes`], if no value were compressed. Copies and checksums have so much to read.
+    pub fn plain_slot_bytes(&self, slot: LocalSlot) -> usize {
+        (self.plain_bytes() - self.reusable_bytes()) / self.table.index.entries().max(1)
+            * self.table.index.slot_len(slot)
+    }
+
+    /// As [`Db::used_bytes`], if no value were compressed.
+    pub(crate) fn plain_bytes(&self) -> usize {
+        self.used_bytes() + self.table.frames.saved_bytes()
+    }
+
     /// Checks every invariant; for tests.
     #[cfg(test)]
     pub fn validate(&self) {
@@ -234,9 +252,13 @@ impl Db {
             assert!(indexed.is_some(), "an entry is missing in the index");
             with_ttl += usize::from(table.expires_at_ms(handle).is_some());
             evictable += usize::from(self.eviction.is_evictable(table, &self.observers, handle));
-            objects += usize::from(table.object_number(handle).is_some());
+            objects += usize::from(table.belongings(handle).object.is_some());
         }
         table.objects.validate(objects);
+        table.frames.validate(used().filter_map(|handle| match table.string(handle) {
+            Some(StoredString::Compressed(frame)) => Some(frame),
+            _ => None,
+        }));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
         assert!(

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
-use super::{Db, ExpiryUpdate, Found, NewString, StringValue};
+use super::{Db, ExpiryUpdate, Found, NewString};
 use crate::attributes::AttributesBuf;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::expiry::hash_fields::next_field_expiry_ms;
@@ -31,6 +31,8 @@ pub(super) enum Write {
     },
     /// Only the expiration is new.
     Expiry,
+    /// The same string is compressed or expanded. That is no change for any observer.
+    Form,
 }
 
 impl Write {
@@ -43,16 +45,17 @@ impl Write {
     fn access_clock(self) -> Option<u16> {
         match self {
             Self::Value { clock } | Self::Appended { clock, .. } => Some(clock),
-            Self::Expiry => None,
+            Self::Expiry | Self::Form => None,
         }
     }
 
     #[inline(always)]
-    fn edit(self) -> Edit {
+    fn edit(self) -> Option<Edit> {
         match self {
-            Self::Value { .. } => Edit::Whole,
-            Self::Appended { offset, length, .. } => Edit::Range(offset.into(), length.into()),
-            Self::Expiry => Edit::Expiry,
+            Self::Value { .. } => Some(Edit::Whole),
+            Self::Appended { offset, length, .. } => Some(Edit::Range(offset.into(), length.into())),
+            Self::Expiry => Some(Edit::Expiry),
+            Self::Form => None,
         }
     }
 }
@@ -116,7 +119,12 @@ impl Db {
             NewValue::Decoded(Value::Str(bytes)) if bytes.len() <= CELL_BYTES_MAX => {
                 self.put_string(key, found, &bytes, metadata, write)
             }
-            NewValue::Decoded(value @ Value::Str(_)) => self.put_object(key, found, value, metadata, write),
+            NewValue::Decoded(Value::Str(bytes)) => {
+                match self.put_compressed(key, found, &bytes, metadata, write) {
+                    Some(result) => result,
+                    None => self.put_object(key, found, Value::Str(bytes), metadata, write),
+                }
+            }
             NewValue::Decoded(value) => self.put_collection(key, found, value, metadata.expires_at_ms, write),
         }
     }
@@ -177,6 +185,9 @@ impl Db {
         if !is_plain || !fits || is_captured {
             return false;
         }
+        if self.compressor.concerns(new.bytes.len()) && !self.compressor.leaves_plain(key.bytes, new) {
+            return false;
+        }
         entry::write(cell, &content, origin_ms);
         if let Some(clock) = write.access_clock() {
             entry::touch(cell, clock);
@@ -184,7 +195,9 @@ impl Db {
         if old_ms != expires_at_ms {
             self.reschedule_expiry(handle, old_ms, handle, expires_at_ms);
         }
-        self.notify_write(key, handle, KeyState::of(old_ms), expires_at_ms, write.edit());
+        if let Some(edit) = write.edit() {
+            self.notify_write(key, handle, KeyState::of(old_ms), expires_at_ms, edit);
+        }
         true
     }
 
@@ -253,11 +266,7 @@ impl Db {
         let marked = AttributesBuf::from(old.attributes).with_rule_ttl();
         let metadata =
             Metadata { expires_at_ms: Some(expires_at_ms), raw: old.raw, attributes: marked.as_attributes() };
-        let value = match self.string_value(found) {
-            Some(StringValue::Shared(bytes)) => bytes.clone(),
-            Some(StringValue::Inline(bytes)) => Bytes::copy_from_slice(bytes),
-            None => return Ok(()),
-        };
+        let Some(value) = self.string(found).and_then(|string| string.to_bytes()) else { return Ok(()) };
         // A new expiration alone would not bring the mark to the replicas.
         self.put(key, Some(found), NewValue::Decoded(Value::Str(value)), metadata, now_ms)
     }
@@ -281,7 +290,7 @@ impl Db {
         let result = if content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX {
             self.write_entry(key, Some(found), &content, Write::Expiry)
         } else {
-            // Only a string can fill a cell. Its move into an object is no access.
+            // Only a plain string can fill a cell. Its move into an object is no access.
             let value = Value::Str(Bytes::copy_from_slice(&scratch));
             self.write_object(key, value, metadata, |db, content| {
                 db.write_entry(key, Some(found), content, Write::Expiry)
@@ -293,6 +302,23 @@ impl Db {
 
     #[inline(always)]
     fn put_string(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        bytes: &[u8],
+        metadata: Metadata<'_>,
+        write: Write,
+    ) -> Result<(), ArenaFull> {
+        if self.compressor.concerns(bytes.len())
+            && let Some(result) = self.put_compressed(key, found, bytes, metadata, write)
+        {
+            return result;
+        }
+        self.put_plain(key, found, bytes, metadata, write)
+    }
+
+    #[inline(always)]
+    pub(super) fn put_plain(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
@@ -370,20 +396,20 @@ impl Db {
 
     /// Replaces an entry's value. This counts as an access and a change, and the old object becomes garbage.
     #[inline]
-    fn replace_value(
+    pub(super) fn replace_value(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
         content: &EntryContent<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let old_object = found.and_then(|found| self.table.object_number(self.handle(found)));
+        let Some(old) = found else { return self.write_entry(key, None, content, write) };
+        let belongings = self.table.belongings(self.handle(old));
         self.write_entry(key, found, content, write)?;
         // Only now is it certain that no entry refers to the old object.
-        if let Some(number) = old_object {
+        if let Some(object) = self.table.release(belongings) {
             self.has_changed = true;
-            let object = self.table.objects.remove(number);
-            self.garbage.extend(object);
+            self.garbage.push(object);
         }
         Ok(())
     }
@@ -411,7 +437,7 @@ impl Db {
             self.expiry.insert(expires_at_ms, handle, |other| self.table.deadline_ms(other).unwrap_or(0));
         }
         self.eviction.admit(&mut self.table, &self.observers, key.hashed, handle, expires_at_ms);
-        if content.kind != EntryKind::Inline {
+        if matches!(content.kind, EntryKind::Packed | EntryKind::Object) {
             self.field_expiry.update(&self.table, handle, None, handle);
         }
         if !content.metadata.attributes.is_empty() {
@@ -435,7 +461,10 @@ impl Db {
             return self.insert_entry(key, content, length, write);
         };
         let old = self.handle(found);
-        self.before_change(key.hashed, Some(old));
+        let edit = write.edit();
+        if edit.is_some() {
+            self.before_change(key.hashed, Some(old));
+        }
         let mut old_deadline_ms = self.table.expires_at_ms(old);
         let had_attributes = entry::has_attributes(self.table.arena.cell(old));
         let old_fields_ms = next_field_expiry_ms(&self.table, old);
@@ -487,7 +516,9 @@ impl Db {
             self.has_changed = true;
             self.eviction.update_queue(&mut self.table, &self.observers, new, bytes, Queue::Small);
         }
-        self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, write.edit());
+        if let Some(edit) = edit {
+            self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, edit);
+        }
         Ok(())
     }
 

@@ -1,23 +1,16 @@
 //! Look-ups of keys, and all that an entry tells. Commands read stored strings only through this file.
 
-use bytes::Bytes;
+use std::borrow::Cow;
 
-use super::{Db, Found};
+use super::{Db, Found, StoredString};
 use crate::attributes::{Attributes, Freshness};
-use crate::entry::{self, EntryKind, Metadata, Queue};
+use crate::compression::frames::Frames;
+use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
 use crate::table::access_clock;
-use crate::value::{Value, ValueRef, ValueType};
-
-/// A stored string.
-#[derive(Clone, Copy, Debug)]
-pub enum StringValue<'a> {
-    Inline(&'a [u8]),
-    /// It can be shared without copying.
-    Shared(&'a Bytes),
-}
+use crate::value::{ValueRef, ValueType};
 
 /// A fresh entry that a read has found.
 #[derive(Clone, Copy, Debug)]
@@ -27,13 +20,14 @@ pub struct ReadEntry<'a> {
     pub is_hot: bool,
     cell: &'a [u8],
     objects: &'a ObjectTable,
+    frames: &'a Frames,
 }
 
 impl<'a> ReadEntry<'a> {
     /// The entry's string; `None` if the value has another type.
     #[inline(always)]
-    pub fn string(self) -> Option<StringValue<'a>> {
-        string_in(self.cell, self.objects)
+    pub fn string(self) -> Option<StoredString<'a>> {
+        StoredString::of(self.cell, self.objects, self.frames)
     }
 }
 
@@ -108,7 +102,8 @@ impl Db {
         }
         let is_first = self.observers.is_active() && is_unread(cell);
         let is_hot = !entry::touch(cell, access_clock(now_ms));
-        let result = with(ReadEntry { found, is_hot, cell, objects: &self.table.objects });
+        let result =
+            with(ReadEntry { found, is_hot, cell, objects: &self.table.objects, frames: &self.table.frames });
         if is_first {
             self.log_first_access(found.handle);
         }
@@ -122,6 +117,7 @@ impl Db {
             is_hot: false,
             cell: self.table.arena.cell(self.handle(found)),
             objects: &self.table.objects,
+            frames: &self.table.frames,
         }
     }
 
@@ -137,34 +133,28 @@ impl Db {
         self.table.value_type(self.handle(found))
     }
 
-    /// Borrows the value without counting an access.
+    /// Borrows the value without counting an access; `None` if it is a string.
     #[inline]
-    pub fn value(&self, found: Found) -> ValueRef<'_> {
-        self.table.value(self.handle(found))
+    pub fn collection(&self, found: Found) -> Option<ValueRef<'_>> {
+        self.table.collection(self.handle(found))
     }
 
-    /// The string that an entry holds; empty if the value has another type.
+    /// Borrows a value of any type. A compressed string is expanded into `buffer`; `None` if it is damaged.
     #[inline]
-    pub fn string(&self, found: Found) -> &[u8] {
-        let cell = self.table.arena.cell(self.handle(found));
-        match entry::kind(cell) {
-            EntryKind::Inline => entry::payload(cell),
-            EntryKind::Object | EntryKind::Packed => {
-                shared_in(cell, &self.table.objects).map_or(&[], |bytes| bytes.as_ref())
-            }
-        }
+    pub fn plain_value<'a>(&'a self, found: Found, buffer: &'a mut Vec<u8>) -> Option<ValueRef<'a>> {
+        self.table.plain_value(self.handle(found), buffer)
     }
 
     /// The string that an entry holds; `None` if the value has another type.
     #[inline(always)]
-    pub fn string_value(&self, found: Found) -> Option<StringValue<'_>> {
-        string_in(self.table.arena.cell(self.handle(found)), &self.table.objects)
+    pub fn string(&self, found: Found) -> Option<StoredString<'_>> {
+        self.table.string(self.handle(found))
     }
 
-    /// The entry's string if it is an object, and can be shared without copying.
+    /// The bytes of an entry's string; `None` if the value has another type, or is damaged.
     #[inline]
-    pub fn shared_string(&self, found: Found) -> Option<&Bytes> {
-        shared_in(self.table.arena.cell(self.handle(found)), &self.table.objects)
+    pub fn plain_string(&self, found: Found) -> Option<Cow<'_, [u8]>> {
+        self.string(found)?.plain()
     }
 
     /// Whether the string was edited in place, so that OBJECT ENCODING reports `raw`.
@@ -217,28 +207,25 @@ impl Db {
         let expiry = if self.expires_at_ms(found).is_some() { size_of::<Handle>() } else { 0 };
         self.table.footprint(self.handle(found)) + 6 + expiry + self.attributes(found).index_bytes()
     }
+
+    /// As [`Db::entry_bytes`], if the value were not compressed. It tells nothing about the dictionary.
+    pub fn plain_entry_bytes(&self, found: Found) -> usize {
+        let handle = self.handle(found);
+        let Some(string) = self.string(found) else { return self.entry_bytes(found) };
+        // The size of a cell would show whether the string has shrunk, so it counts for no string.
+        let content = EntryContent {
+            kind: EntryKind::Inline,
+            key: self.key(found),
+            payload: &[],
+            metadata: self.metadata(found),
+        };
+        let plain_bytes = content.bytes(self.table.expiry_origin_ms) + string.len();
+        self.entry_bytes(found) - self.table.footprint(handle) + plain_bytes
+    }
 }
 
 /// Whether the next access is the first one of a new entry, which replicas must learn of.
 #[inline(always)]
 fn is_unread(cell: &[u8]) -> bool {
     entry::frequency(cell) == 0 && entry::queue(cell) != Queue::Main
-}
-
-#[inline(always)]
-fn string_in<'a>(cell: &'a [u8], objects: &'a ObjectTable) -> Option<StringValue<'a>> {
-    match entry::kind(cell) {
-        EntryKind::Inline => Some(StringValue::Inline(entry::payload(cell))),
-        EntryKind::Object | EntryKind::Packed => shared_in(cell, objects).map(StringValue::Shared),
-    }
-}
-
-fn shared_in<'a>(cell: &[u8], objects: &'a ObjectTable) -> Option<&'a Bytes> {
-    if entry::kind(cell) != EntryKind::Object {
-        return None;
-    }
-    match &objects.existing(entry::object_number(cell)).value {
-        Value::Str(bytes) => Some(bytes),
-        _ => None,
-    }
 }

@@ -39,8 +39,8 @@ impl Db {
         let bytes = self.table.footprint(handle);
         self.eviction.queues.remove(&mut self.table.arena, handle, bytes);
         self.table.index.remove(hashed, handle, mode);
-        if let Some(number) = self.table.object_number(handle) {
-            self.garbage.extend(self.table.objects.remove(number));
+        if let Some(object) = self.table.release(self.table.belongings(handle)) {
+            self.garbage.push(object);
         }
         // The cell goes last, because all other parts find their references to it by its contents.
         self.table.arena.free(handle);

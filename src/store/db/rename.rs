@@ -1,6 +1,7 @@
 //! RENAME, COPY and MOVE: entries that change their key or database.
 //!
-//! Moving a long value does not copy it, and copying one shares its bytes.
+//! Moving a long value does not copy it, and copying one shares its bytes. A compressed string is compressed again, because
+//! the rule of its new key may differ.
 
 use super::put::NewValue;
 use super::{Db, Found};
@@ -35,9 +36,9 @@ pub struct Room(());
 const ENTRY_BLOCKS_MAX: usize = 64;
 
 impl Db {
-    /// Copies an entry's value and metadata. Long strings are shared.
-    pub fn copy_out(&self, found: Found) -> DetachedEntry {
-        DetachedEntry::new(self.copy_value(found), self.metadata(found))
+    /// Copies an entry's value and metadata. Long strings are shared. `None` if the value is damaged.
+    pub fn copy_out(&self, found: Found) -> Option<DetachedEntry> {
+        Some(DetachedEntry::new(self.copy_value(found)?, self.metadata(found)))
     }
 
     /// Checks that [`Db::attach`] will find room here, before the source entry is removed.
@@ -56,15 +57,15 @@ impl Db {
     }
 
     /// Removes an entry and returns its value and metadata. Only small values are copied. `_` proves that the
-    /// destination has [room](Db::room).
-    pub fn detach(&mut self, key: &Key<'_>, found: Found, _: Room) -> DetachedEntry {
+    /// destination has [room](Db::room). `None` if the value was damaged.
+    pub fn detach(&mut self, key: &Key<'_>, found: Found, _: Room) -> Option<DetachedEntry> {
         let detached = match self.take_value(found) {
             Some(mut value) => {
                 // Changes are tracked by key, and the key changes.
                 for tracker in Tracker::ALL {
                     value.stop_tracking(tracker);
                 }
-                DetachedEntry::new(value, self.metadata(found))
+                Some(DetachedEntry::new(value, self.metadata(found)))
             }
             None => self.copy_out(found),
         };

@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut, Range};
 use bytes::{Bytes, BytesMut};
 
 use super::put::{NewValue, Write};
-use super::{Db, ExpiryUpdate, Found, NewString};
+use super::{Db, ExpiryUpdate, Found, NewString, StoredString};
 use crate::entry::{self, EntryKind};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX};
@@ -104,7 +104,11 @@ impl Db {
     #[inline]
     pub fn string_growth_bytes(&self, found: Option<Found>, length: usize) -> usize {
         let Some(found) = found else { return length };
-        let present_bytes = self.string(found).len();
+        let Some(string) = self.string(found) else { return length };
+        if let StoredString::Compressed(frame) = string {
+            return length.max(frame.plain_bytes()).saturating_sub(string.stored_bytes());
+        }
+        let present_bytes = string.len();
         let cell = self.table.arena.cell(self.handle(found));
         if length <= present_bytes || entry::kind(cell) != EntryKind::Object {
             return length.saturating_sub(present_bytes);
@@ -123,6 +127,10 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut dyn StringBuffer),
     ) -> Result<usize, ArenaFull> {
+        let found = match found {
+            Some(found) => self.expand(key, found)?,
+            None => None,
+        };
         if let Some(found) = found
             && let EntryKind::Object = entry::kind(self.table.arena.cell(self.handle(found)))
         {
@@ -130,8 +138,8 @@ impl Db {
         }
         let mut buffer = std::mem::take(&mut self.scratch);
         buffer.clear();
-        if let Some(found) = found {
-            buffer.extend_from_slice(self.string(found));
+        if let Some(old) = found.and_then(|found| self.plain_string(found)) {
+            buffer.extend_from_slice(&old);
         }
         edit(&mut buffer);
         let length = buffer.len();
@@ -144,7 +152,8 @@ impl Db {
         // Only the log gains from knowing that the old bytes stay, so no other write pays for the comparison.
         if let Some(found) = found
             && self.observers.log().is_some_and(|log| log.has_slot(key.hashed.slot))
-            && let Some(added) = buffer.strip_prefix(self.string(found))
+            && let Some(old) = self.plain_string(found)
+            && let Some(added) = buffer.strip_prefix(&*old)
         {
             const { assert!(CELL_BYTES_MAX <= u16::MAX as usize) };
             let offset = (length - added.len()) as u16;
@@ -196,7 +205,7 @@ impl Db {
     }
 
     /// Overwrites the whole string with one of the same length. Returns false if the length differs or the string
-    /// is an object.
+    /// is an object or compressed.
     pub fn overwrite(&mut self, key: &Key<'_>, found: Found, value: &[u8], now_ms: u64) -> bool {
         self.before_change(key.hashed, Some(found.handle));
         let cell = self.table.arena.cell_mut(self.handle(found));
@@ -211,7 +220,7 @@ impl Db {
     }
 
     /// Overwrites bytes of the key's string from `offset` on. Returns false, without any change, if the range
-    /// exceeds the string or a reply shares it. Use [`Db::edit_string`] then.
+    /// exceeds the string, or if that is compressed or shared with a reply. Use [`Db::edit_string`] then.
     pub fn write_range(
         &mut self,
         key: &Key<'_>,
@@ -232,7 +241,7 @@ impl Db {
     }
 
     /// Runs `edit` on the bytes of the key's string and returns its number of changes. `None`, without a call, if
-    /// a reply shares the string.
+    /// the string is compressed or shared with a reply.
     pub fn edit_in_place(
         &mut self,
         key: &Key<'_>,
@@ -260,7 +269,7 @@ impl Db {
                 let number = entry::object_number(cell);
                 self.table.objects.edit(number, |object| edit_unshared(&mut object.value, edit))?.0?
             }
-            EntryKind::Packed => return None,
+            EntryKind::Packed | EntryKind::Compressed => return None,
         };
         let cell = self.table.arena.cell_mut(self.handle(found));
         entry::touch(cell, access_clock(now_ms));
@@ -272,7 +281,7 @@ impl Db {
         Some(changes)
     }
 
-    /// Marks a string as `raw` for OBJECT ENCODING, even if an edit left it unchanged.
+    /// Marks a plain string as `raw` for OBJECT ENCODING, even if an edit left it unchanged.
     pub fn mark_raw(&mut self, found: Found) {
         entry::set_raw(self.table.arena.cell_mut(self.handle(found)));
     }

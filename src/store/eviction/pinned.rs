@@ -36,6 +36,7 @@ impl Keyspace {
                 shard.pass_rules(index);
             }
         }
+        self.compression.follow_rules(rules);
     }
 
     /// Memory of the pinned keys in bytes, including copies. Each shard's part may be off by a KiB.
@@ -61,7 +62,9 @@ impl Shard {
     /// Gives the database at an index of `dbs` the rules for its number.
     pub(crate) fn pass_rules(&mut self, index: usize) {
         if let (Some(rules), Some(db)) = (&self.rules, &mut self.dbs[index]) {
-            db.eviction.set_rules(rules.of_db(self.first_db + index));
+            let rules = rules.of_db(self.first_db + index);
+            db.eviction.set_rules(rules);
+            db.compressor.set_rules(rules);
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) fn next_field_expiry_ms(table: &EntryTable, handle: Handle) -> Option
 
 fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
     match entry::kind(cell) {
-        EntryKind::Inline => None,
+        EntryKind::Inline | EntryKind::Compressed => None,
         EntryKind::Packed => {
             let (encoding, bytes) = entry::packed(cell);
             if encoding != PackedEncoding::HashWithTtl {
@@ -132,8 +132,8 @@ mod tests {
         };
         for (name, fields) in model {
             let found = db.peek(&shard_map.key(name));
-            let seen = found.map_or(0, |found| match db.value(found) {
-                ValueRef::Hash(hash) => hash.len(now_ms),
+            let seen = found.map_or(0, |found| match db.collection(found) {
+                Some(ValueRef::Hash(hash)) => hash.len(now_ms),
                 _ => 0,
             });
             assert_eq!(seen, alive(fields), "{name:?}");
@@ -192,7 +192,7 @@ mod tests {
                 }
                 let to = shard_map.key(&other);
                 let present = db.find(&to, now_ms);
-                db.attach(&to, present, detached, now_ms).expect("room");
+                db.attach(&to, present, detached.expect("a hash"), now_ms).expect("room");
                 model.insert(other, fields);
             }
             10 => {
@@ -286,8 +286,14 @@ mod tests {
             });
             let key = shard_map.key(&name);
             let found = db.peek(&key).expect("the hash");
-            db.set_value(&key, Some(found), db.copy_value(found), ExpiryUpdate::Keep, START_MS)
-                .expect("room");
+            db.set_value(
+                &key,
+                Some(found),
+                db.copy_value(found).expect("a hash"),
+                ExpiryUpdate::Keep,
+                START_MS,
+            )
+            .expect("room");
         }
         assert!(!ActiveExpiry::new(&mut db).expire_fields(START_MS + 9, 100));
         assert_eq!(db.entries(), 40);

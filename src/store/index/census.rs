@@ -13,6 +13,8 @@ pub struct SampledEntry<'a> {
     pub key: &'a [u8],
     /// As for MEMORY USAGE.
     pub bytes: u64,
+    /// The same if the value were not compressed.
+    pub plain_bytes: u64,
     pub has_ttl: bool,
     /// The number of entries for which it stands; 1 if the sample has all entries.
     pub weight: u64,
@@ -33,6 +35,7 @@ impl Keyspace {
                         db: number,
                         key: db.key(found),
                         bytes: db.entry_bytes(found) as u64,
+                        plain_bytes: db.plain_entry_bytes(found) as u64,
                         has_ttl: db.expires_at_ms(found).is_some(),
                         weight: stride as u64,
                     });

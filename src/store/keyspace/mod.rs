@@ -28,6 +28,7 @@ use super::db::Db;
 use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use super::shard_set::{AtomicShardSet, ShardSet};
+use crate::compression::control::Compression;
 use crate::curve::Curve;
 use crate::eviction::policy::Policy;
 use crate::eviction::state::PinnedTotal;
@@ -97,7 +98,7 @@ enum DeferredDrop {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backlog {
     None,
-    /// Defragmentation, or a queue rebuild after a change of policy. Neither is urgent.
+    /// Defragmentation, a sweep, or a queue rebuild after a change of policy. None of them is urgent.
     Housekeeping,
     /// Expired entries, memory above the limit, or sparse blocks just below it. Without this work, writers must
     /// soon free the memory themselves.
@@ -124,6 +125,7 @@ pub struct Keyspace {
     pub(super) rounds: Rounds,
     pub(super) roles: Roles,
     pub(super) pinned: PinnedTotal,
+    pub(super) compression: Compression,
     /// The simulations of other limits, to which commands report their sampled keys.
     pub curve: Curve,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
@@ -188,6 +190,7 @@ impl Keyspace {
             evicts_any_key: AtomicBool::new(policy.is_allkeys()),
             roles: Roles::default(),
             pinned: PinnedTotal::default(),
+            compression: Compression::default(),
             curve: Curve::default(),
             active_expire: AtomicBool::new(true),
             keeps_expired: AtomicBool::new(false),
@@ -331,7 +334,8 @@ impl Keyspace {
 
     /// Resident bytes of all entries and their structures, including free cells. Exact while no command writes.
     pub fn used_bytes(&self) -> u64 {
-        self.shards.iter().map(|shared| shared.used.load(Ordering::Relaxed)).sum::<i64>().max(0) as u64
+        let in_shards: i64 = self.shards.iter().map(|shared| shared.used.load(Ordering::Relaxed)).sum();
+        in_shards.max(0) as u64 + self.compression.bytes()
     }
 
     /// Bytes of free cells, which new entries fill first. Exact while no command writes.
@@ -482,10 +486,16 @@ impl Keyspace {
         if excess_bytes() <= 0 {
             return Ok(());
         }
+        let limit = self.limit_bytes() as i64;
+        if self.compression.spares_keys()
+            && wanted <= limit
+            && self.sweep_for(shard, slices_for(wanted_bytes), wanted, &excess_bytes, &lock)
+        {
+            return Ok(());
+        }
         if !self.evicts() {
             return if self.excess_bytes() > tolerated { Err(OutOfMemory) } else { Ok(()) };
         }
-        let limit = self.limit_bytes() as i64;
         if wanted > limit {
             return Err(OutOfMemory);
         }
@@ -523,7 +533,7 @@ impl Keyspace {
         self.totals.reusable.load(Ordering::Relaxed) > self.room_in_blocks(self.limit_bytes() as i64)
     }
 
-    /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild and
+    /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild, sweep and
     /// defragmentation. Returns the kind of work that remains.
     pub fn maintain(&self, shard: usize, now_ms: u64, may_remove: bool) -> Backlog {
         // A long command must not stop the worker that only maintains its shard.
@@ -550,6 +560,7 @@ impl Keyspace {
             housekeeping |= db.fill_leases().forget_slice(now_ms);
             housekeeping |= rebuilds_queues && Evictor::new(db).rebuild_queues_slice();
         }
+        housekeeping |= self.sweep_slice(&mut guard);
         // During mass removals, most entries that defragmentation would move are about to be removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);
@@ -558,7 +569,8 @@ impl Keyspace {
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
         self.rounds.report_surplus(&guard);
         drop(guard);
-        if may_remove && self.excess_bytes() > self.tolerated_import_bytes() && self.evicts() {
+        let is_over_limit = self.excess_bytes() > self.tolerated_import_bytes();
+        if may_remove && is_over_limit && self.evicts() && !self.needs_training(0) {
             removals |= self.evict_for_import(shard, 0).is_ok();
         }
         removals |= may_remove && self.evict_for_replicas(shard);
@@ -595,6 +607,11 @@ impl Keyspace {
         let shards =
             self.map_of(db).database_shards().map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
         shards.map(|shard| Some(shard?.existing_db_mut(db).map_or(0, |db| db.entries() as u64))).sum()
+    }
+
+    /// Counts memory that belongs to no shard.
+    pub(super) fn add_used_bytes(&self, bytes: i64) {
+        self.totals.used.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Publishes a shard's change of memory usage. The caller must hold its lock.

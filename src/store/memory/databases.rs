@@ -125,6 +125,14 @@ impl Keyspace {
     /// # Errors
     /// The database has no entry that may be evicted.
     pub(crate) fn shrink_database(&self, shard: usize, slices: usize) -> Result<(), OutOfMemory> {
+        if self.compression.spares_keys() {
+            let outgrown_bytes = || self.outgrown_bytes(shard).cast_signed();
+            if outgrown_bytes() == 0
+                || self.sweep_for(shard, slices, 0, &outgrown_bytes, &|other| Some(self.lock(other)))
+            {
+                return Ok(());
+            }
+        }
         for _ in 0..slices {
             let bytes = self.outgrown_bytes(shard);
             if bytes == 0 {

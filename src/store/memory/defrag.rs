@@ -1,9 +1,13 @@
 //! Defragmentation of a database: moves entries and index buckets out of sparse blocks, in bounded slices.
 
+use crate::compression::sweep::Sweeper;
 use crate::db::Db;
 use crate::entry::{self, Queue};
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::memory::arena::Handle;
+
+/// During a sweep, a slice ends when it has converted strings of this many bytes.
+const CONVERTED_BYTES_MAX: usize = 16 * 1024;
 
 /// Defragments a database.
 pub(crate) struct Defragmenter<'a> {
@@ -32,24 +36,27 @@ impl<'a> Defragmenter<'a> {
         let mut moves = std::mem::take(&mut self.db.handle_buffer);
         let worthwhile = self.db.defrag.next_moves(&mut self.db.table.arena, &mut moves);
         let mut moved_all = true;
+        let mut converted_bytes = 0;
         for &handle in &moves {
-            if !self.relocate(handle) {
+            let moved = if converted_bytes < CONVERTED_BYTES_MAX { self.relocate(handle) } else { None };
+            let Some(new) = moved else {
                 moved_all = false;
                 break;
-            }
+            };
+            converted_bytes += Sweeper::new(self.db).follow_move(new);
         }
         self.db.defrag.finish_slice(&mut self.db.table.arena, moved_all);
         self.db.handle_buffer = moves;
         worthwhile
     }
 
-    /// Moves an entry to another cell; false if no cell is free.
-    fn relocate(&mut self, old: Handle) -> bool {
+    /// Moves an entry to another cell, and returns that; `None` if no cell is free.
+    fn relocate(&mut self, old: Handle) -> Option<Handle> {
         let db = &mut *self.db;
         let hashed = db.table.key_hash(old);
         let bytes = entry::size(db.table.arena.cell(old));
         let length = entry::length(db.table.arena.cell(old));
-        let Ok(new) = db.table.arena.allocate(bytes) else { return false };
+        let new = db.table.arena.allocate(bytes).ok()?;
         db.has_changed = true;
         let footprint_before = db.table.footprint(old);
         let fields_ms = next_field_expiry_ms(&db.table, old);
@@ -71,6 +78,6 @@ impl<'a> Defragmenter<'a> {
         // A queue rebuild may already have passed the entry's new block.
         db.eviction.update_queue(&mut db.table, &db.observers, new, footprint, Queue::Small);
         db.table.arena.free(old);
-        true
+        Some(new)
     }
 }

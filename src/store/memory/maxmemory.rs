@@ -50,7 +50,13 @@ impl Keyspace {
     pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
         // With another limit, the reserve and the copies would take about the same share.
         let room_bytes = self.effective_limit.load(Ordering::Relaxed) as f64 * self.roles.own_share();
-        let real = RealCache { limit_bytes: self.limit_bytes(), policy: self.policy(), room_bytes, reads };
+        let real = RealCache {
+            limit_bytes: self.limit_bytes(),
+            policy: self.policy(),
+            compression: self.compression.generation(),
+            room_bytes: (room_bytes - self.compression.bytes() as f64).max(0.0),
+            reads,
+        };
         self.curve.tick(real, now_ms);
     }
 

@@ -177,7 +177,12 @@ impl Keyspace {
         // Without victims of its own, a node can only ask the primaries of large databases to stop their growth.
         let is_displaced = !(has_own_keys && self.evicts()) && self.databases_exceed_share();
         let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !can_evict_own || is_displaced;
-        if is_asking { self.excess_bytes().max(0).cast_unsigned() } else { 0 }
+        // A sweep frees the memory without the loss of a key.
+        if is_asking && !self.compression.spares_keys() {
+            self.excess_bytes().max(0).cast_unsigned()
+        } else {
+            0
+        }
     }
 
     /// Asks this node, the primary, to free memory for a replica. Maintenance does so, unless the node's own slots

@@ -8,6 +8,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::db::StoredString;
 use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
 use crate::key::Key;
 use crate::local_slot::LocalSlot;
@@ -18,8 +19,8 @@ use crate::transfer::encode::EntryEncoder;
 use crate::transfer::log::{ReplicationLog, SealCost, UNIT_BYTES_MAX};
 use crate::transfer::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::transfer::send_buffer::SendBuffer;
+use crate::value::Value;
 use crate::value::dirty_elements::Tracker;
-use crate::value::{Value, ValueRef};
 
 /// Longest entry that is encoded whenever it changes. Longer ones are listed, which costs about as much as copying
 /// this many bytes.
@@ -117,7 +118,7 @@ impl LogWriter<'_> {
                     self.put_patches(slot, key, handle, offset..offset + length);
                 }
             }
-            _ if self.is_short(slot, handle) => self.put_entry(slot, key, handle),
+            _ if self.is_short(slot, handle) => self.put_entry(slot, handle),
             _ => return false,
         }
         true
@@ -127,14 +128,19 @@ impl LogWriter<'_> {
     fn is_short(&self, slot: LocalSlot, handle: Handle) -> bool {
         let is_hot = || self.log.last_change(slot) == Some(self.log.open_block);
         let cell = self.encoder.table.arena.cell(handle);
-        let length = entry::size(cell);
-        entry::kind(cell) != EntryKind::Object
-            && (length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot())
+        let length = match entry::kind(cell) {
+            EntryKind::Inline | EntryKind::Packed => entry::size(cell),
+            EntryKind::Compressed => {
+                entry::key(cell).len() + self.encoder.table.string(handle).map_or(0, StoredString::len)
+            }
+            EntryKind::Object => return false,
+        };
+        length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot()
     }
 
     /// Whether a change of `length` bytes in a string is sent without the rest of the string.
     fn is_patched(&self, handle: Handle, length: usize) -> bool {
-        let ValueRef::Str(string) = self.encoder.table.value(handle) else { return false };
+        let Some(string) = self.encoder.table.string(handle) else { return false };
         string.len() >= PATCHED_BYTES_MIN && (1..PATCH_BYTES_MAX.min(string.len() / 2)).contains(&length)
     }
 
@@ -147,12 +153,10 @@ impl LogWriter<'_> {
     }
 
     #[inline]
-    fn put_entry(&mut self, slot: LocalSlot, key: &[u8], handle: Handle) {
+    fn put_entry(&mut self, slot: LocalSlot, handle: Handle) {
         // At time 0 no entry has expired.
         let Some(meta) = self.encoder.entry_meta(handle, 0) else { return };
-        let Some((meta, value)) = self.encoder.inline_value(handle, meta) else { return };
-        let record = Record::Entry { meta, attributes: self.encoder.table.attributes(handle), key, value };
-        put_frame(slot, &mut self.log.records, |out| record.encode_into(out));
+        put_frame(slot, &mut self.log.records, |out| _ = self.encoder.encode_short(handle, meta, out));
     }
 
     fn put_expiry(&mut self, slot: LocalSlot, handle: Handle) {
@@ -162,7 +166,9 @@ impl LogWriter<'_> {
     }
 
     fn put_patches(&mut self, slot: LocalSlot, key: &[u8], handle: Handle, changed: Range<usize>) {
-        let ValueRef::Str(string) = self.encoder.table.value(handle) else { return };
+        let Some(string) = self.encoder.table.string(handle).and_then(|string| string.plain()) else {
+            return;
+        };
         let end = changed.end.min(string.len());
         for offset in (changed.start..end).step_by(PART_BYTES) {
             let bytes = &string[offset..end.min(offset + PART_BYTES)];

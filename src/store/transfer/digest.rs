@@ -52,10 +52,11 @@ pub(crate) enum EntryDigest {
 }
 
 impl EntryDigest {
-    /// Digest of an entry; `None` if it has expired.
+    /// Digest of an entry; `None` if it has expired or is damaged.
     pub(crate) fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
         let key = table.key(handle);
-        let value = table.value(handle);
+        let mut buffer = Vec::new();
+        let value = table.plain_value(handle, &mut buffer)?;
         let Metadata { expires_at_ms, attributes, .. } = table.metadata(handle);
         if table.freshness(handle, now_ms) == Freshness::Expired {
             return None;
@@ -133,7 +134,8 @@ impl SlotChecksum {
         let table = &db.table;
         if let Some((name, mut digest)) = self.large.pop() {
             if let Some(handle) = table.peek(&table.shard_map.key(&name))
-                && digest.add_part(table.value(handle), now_ms)
+                && let Some(value) = table.plain_value(handle, &mut Vec::new())
+                && digest.add_part(value, now_ms)
             {
                 self.large.push((name, digest));
             } else {
@@ -190,7 +192,7 @@ impl<'a> CopyRepair<'a> {
             let mut handles = Vec::new();
             next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
             for handle in handles {
-                cost += 1 + self.db.table.footprint(handle) / KEY_BYTES;
+                cost += self.cost(handle);
                 let name = self.db.table.key(handle);
                 names.push(name[..name.len().min(SAMPLED_NAME_MAX + 1)].to_vec());
             }
@@ -211,7 +213,7 @@ impl<'a> CopyRepair<'a> {
         let mut handles = Vec::new();
         let next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
         for handle in handles {
-            let has_field_ttls = matches!(self.db.table.value(handle), ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
+            let has_field_ttls = matches!(self.db.table.collection(handle), Some(ValueRef::Hash(hash)) if hash.next_expiry_ms().is_some());
             let has_ttl = has_field_ttls || self.db.table.metadata(handle).expires_at_ms.is_some();
             if !has_ttl || self.db.table.freshness(handle, now_ms) == Freshness::Expired {
                 continue;
@@ -235,7 +237,12 @@ impl<'a> CopyRepair<'a> {
     pub fn log_again(&mut self, name: &[u8]) -> usize {
         let key = self.db.table.shard_map.key(name);
         self.db.log_whole_key(&key);
-        1 + self.db.table.peek(&key).map_or(0, |handle| self.db.table.footprint(handle) / KEY_BYTES)
+        self.db.table.peek(&key).map_or(1, |handle| self.cost(handle))
+    }
+
+    /// The cost of an entry in keys.
+    fn cost(&self, handle: Handle) -> usize {
+        1 + (self.db.table.footprint(handle) + self.db.table.saved_bytes(handle)) / KEY_BYTES
     }
 
     /// Lists some entries of an outdated copy of a slot for its primary, and removes those without an exact digest.

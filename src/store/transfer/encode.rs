@@ -1,14 +1,14 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
 use crate::attributes::{Attributes, Freshness};
-use crate::entry::{self, EntryKind};
+use crate::compression::codec::PLAIN_BYTES_MAX;
+use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
 use crate::eviction::s3fifo::S3Fifo;
 use crate::index::ScanPosition;
 use crate::key::Key;
 use crate::memory::arena::Handle;
-use crate::memory::object::Object;
 use crate::table::EntryTable;
-use crate::transfer::record::{BodyKind, EntryMeta, Record};
+use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::Value;
 use crate::value::dirty_elements::{Tracker, TrackerId};
@@ -21,6 +21,9 @@ pub(crate) const ENTRIES_PER_STEP: usize = 256;
 pub(crate) const BYTES_PER_STEP: usize = 256 * 1024;
 /// Entries that are located together, so that their cache misses overlap.
 const ENTRIES_PER_SCAN: usize = 32;
+
+const _: () =
+    assert!(INLINE_KEY_MAX + PLAIN_BYTES_MAX <= PART_BYTES, "a compressed string fits into one record");
 
 /// Encodes the entries of a database, and tracks the changed elements of its collections. It changes no key.
 pub(crate) struct EntryEncoder<'a> {
@@ -94,12 +97,9 @@ impl EntryEncoder<'_> {
         };
         out.entries += 1;
         let attributes = self.table.attributes(handle);
-        if let Some((meta, value)) = self.inline_value(handle, meta) {
-            Record::Entry { meta, attributes, key, value }.encode_into(out.records_mut());
-            return value.len();
-        }
-        let Object { value, .. } =
-            self.table.objects.existing(entry::object_number(self.table.arena.cell(handle)));
+        let Some(value) = self.table.object_value(handle) else {
+            return self.encode_short(handle, meta, out.records_mut());
+        };
         let (body, value) = match (value, value.packed()) {
             (Value::Str(value), _) => (BodyKind::String, value.clone()),
             (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
@@ -111,18 +111,26 @@ impl EntryEncoder<'_> {
         bytes
     }
 
-    /// The value of an entry that has no object, and the entry's metadata with the format of the value.
+    /// Appends the record of an entry whose value is no object, or its absence if the value is damaged. Returns the size of
+    /// the value.
     #[inline]
-    pub(super) fn inline_value(&self, handle: Handle, meta: EntryMeta) -> Option<(EntryMeta, &[u8])> {
-        let bytes = self.table.arena.cell(handle);
-        match entry::kind(bytes) {
-            EntryKind::Inline => Some((meta, entry::payload(bytes))),
-            EntryKind::Packed => {
-                let (encoding, value) = entry::packed(bytes);
-                Some((EntryMeta { body: BodyKind::Packed(encoding), ..meta }, value))
-            }
-            EntryKind::Object => None,
-        }
+    pub(super) fn encode_short(&self, handle: Handle, meta: EntryMeta, out: &mut Vec<u8>) -> usize {
+        let cell = self.table.arena.cell(handle);
+        let key = entry::key(cell);
+        let mut buffer = Vec::new();
+        let (body, value) = if entry::kind(cell) == EntryKind::Packed {
+            let (encoding, value) = entry::packed(cell);
+            (BodyKind::Packed(encoding), value)
+        } else if let Some(value) = self.table.string(handle).and_then(|string| string.plain_in(&mut buffer))
+        {
+            (BodyKind::String, value)
+        } else {
+            Record::Absent { key }.encode_into(out);
+            return 0;
+        };
+        let meta = EntryMeta { body, ..meta };
+        Record::Entry { meta, attributes: entry::attributes(cell), key, value }.encode_into(out);
+        value.len()
     }
 
     /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.

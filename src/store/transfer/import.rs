@@ -23,7 +23,7 @@ use crate::transfer::dirty_keys::MIGRATION_DB;
 use crate::transfer::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError};
 use crate::transfer::slots::PURGED_PER_STEP;
 use crate::value::rdb::{self, CollectionDelta};
-use crate::value::{Thresholds, Value, ValueType};
+use crate::value::{Thresholds, Value};
 use larder_base::slot::Slot;
 
 /// Records that one call applies.
@@ -549,7 +549,7 @@ impl<'a> HiddenKey<'a> {
     fn take_value(self) -> Option<Value> {
         let Self { db, key } = self;
         let found = db.peek(key)?;
-        Some(db.take_value(found).unwrap_or_else(|| db.copy_value(found)))
+        db.take_value(found).or_else(|| db.copy_value(found))
     }
 
     /// Stores an imported value, or removes the key.
@@ -578,11 +578,9 @@ impl<'a> HiddenKey<'a> {
     /// Writes bytes into an imported string. Returns false if the key is no string of at least `offset` bytes.
     fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ImportError> {
         let Self { db, key } = self;
-        let is_string = |found: &Found| db.value_type(*found) == ValueType::String;
-        let Some(found) = db.peek(key).filter(is_string) else { return Ok(false) };
-        if db.string(found).len() < offset {
-            return Ok(false);
-        }
+        let is_long_enough = |found: &Found| db.string(*found).is_some_and(|string| string.len() >= offset);
+        let Some(found) = db.peek(key).filter(is_long_enough) else { return Ok(false) };
+        let Some(found) = db.expand(key, found)? else { return Ok(false) };
         db.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
         Ok(true)
     }

@@ -56,10 +56,9 @@ fn first(view: View<'_>) -> Lines {
         return main_column(view, sections::highlights(overview, width));
     }
     let main_width = width - SIDE_WIDTH - COLUMN_GAP;
-    let main = main_column(
-        View { width: main_width, ..view },
-        sections::gain_and_cost_of_guard(overview, main_width),
-    );
+    let facts: [Section; 2] = [sections::compression, sections::gain_and_cost_of_guard];
+    let facts = facts.map(|fact| fact(overview, main_width)).concat();
+    let main = main_column(View { width: main_width, ..view }, facts);
     let memory = sections::memory_advice(overview, SIDE_WIDTH);
     let tables: [Section; 3] = [sections::hot_keys, sections::prefixes, sections::slow_commands];
     let share = (height.saturating_sub(memory.len()) / tables.len()).saturating_sub(1).max(SIDE_LINES_MIN);

@@ -11,8 +11,10 @@ pub(crate) type ValueDigest = [u64; 3];
 /// Returns the digest of an entry: database number, name, value, and whether it expires.
 pub(crate) fn of_entry(db: &Db, found: Found, number: usize, name: &[u8], now_ms: u64) -> ValueDigest {
     let flags = [number as u8, u8::from(db.expires_at_ms(found).is_some())];
+    let mut buffer = Vec::new();
+    let Some(value) = db.plain_value(found, &mut buffer) else { return ValueDigest::default() };
     [1, 2, 3].map(|seed| {
-        let value = of_value(db.value(found), seed, now_ms);
+        let value = of_value(value, seed, now_ms);
         of_bytes(seed, of_bytes(seed, value, name), &flags)
     })
 }

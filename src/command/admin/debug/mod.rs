@@ -189,7 +189,7 @@ fn object(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{accessed} lru_seconds_idle:{idle_seconds} entry_bytes:{}",
         encoding_name(db, found),
-        serialized_length(db.value(found)),
+        db.plain_value(found, &mut Vec::new()).map_or(0, serialized_length),
         db.entry_bytes(found)
     ));
     Ok(())

@@ -74,6 +74,12 @@ const SECTIONS: &[InfoSection] = &[
         write: sections::memory,
     },
     InfoSection {
+        name: "compression",
+        title: "Compression",
+        visibility: SectionVisibility::Always,
+        write: sections::compression,
+    },
+    InfoSection {
         name: "persistence",
         title: "Persistence",
         visibility: SectionVisibility::Always,

@@ -180,6 +180,24 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     allocator_fields(text, resident);
 }
 
+pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let keyspace = &context.cx.hub.keyspace;
+    let stats = keyspace.compression_stats();
+    text.field("compression_state", stats.state.name());
+    text.field("compressed_values", stats.values);
+    text.field("compressed_plain_bytes", stats.plain_bytes);
+    text.field("compressed_stored_bytes", stats.stored_bytes);
+    // Without compressed values, the ratio is 1.
+    text.field("compression_ratio", ratio(stats.plain_bytes.max(1), stats.stored_bytes.max(1)));
+    text.field("used_memory_plain", keyspace.counted_bytes() + stats.saved_bytes());
+    text.field("compression_dictionaries", stats.dictionaries);
+    text.field("compression_dictionary_bytes", stats.dictionary_bytes);
+    text.field("compression_trainings", stats.trainings);
+    text.field("compression_failed_trainings", stats.failed_trainings);
+    text.field("compression_cpu_seconds", format_args!("{:.6}", stats.cpu_ns as f64 / 1e9));
+    text.field("compression_unreadable_values", stats.unreadable_values);
+}
+
 pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let recent = &context.since_reset;

@@ -6,8 +6,8 @@ use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::bitmap::{bit_offset, find_for_growth, string_length, write_at};
-use crate::data::string::get_string;
+use crate::data::bitmap::{bit_offset, find_for_growth, write_at};
+use crate::data::string::{get_expanded, string_bytes};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -52,7 +52,7 @@ fn setbit(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = find_for_growth(cx, &key, at + 1)?;
     let db = cx.data.db(&key);
-    let byte = found.and_then(|found| db.string(found).get(at).copied());
+    let byte = string_bytes(db, found).get(at).copied();
     let before = byte.unwrap_or(0);
     let after = if value == 1 { before | mask } else { before & !mask };
     if byte != Some(after) {
@@ -70,12 +70,9 @@ fn getbit(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let offset = bit_offset(cx, &args[2], None)?;
     let (at, mask) = byte_and_mask(offset);
     let key = cx.data.key(&args[1]);
-    let found = get_string(cx, &key)?;
+    let found = get_expanded(cx, &key)?;
     let db = cx.data.db(&key);
-    let set = match found {
-        Some(found) if at < string_length(db, Some(found)) => db.string(found)[at] & mask != 0,
-        _ => false,
-    };
+    let set = string_bytes(db, found).get(at).is_some_and(|byte| byte & mask != 0);
     cx.reply.integer(i64::from(set));
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, RO};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::string::get_string;
+use crate::data::string::{get_expanded, string_bytes};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -109,8 +109,8 @@ fn bitcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         _ => return Err(Error::Syntax),
     };
     let key = cx.data.key(&args[1]);
-    let found = get_string(cx, &key)?;
-    let bytes = found.map_or(&[][..], |found| cx.data.db(&key).string(found));
+    let found = get_expanded(cx, &key)?;
+    let bytes = &*string_bytes(cx.data.db(&key), found);
     // Two negative ends in the wrong order would otherwise both resolve to the first byte.
     let empty = range.start < 0 && range.end < 0 && range.start > range.end;
     let within = if empty { None } else { range.resolve(bytes.len()) };
@@ -138,12 +138,12 @@ fn bitpos(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         range.end = parse_i64(end).ok_or(Error::NotAnInteger)?;
     }
     let key = cx.data.key(&args[1]);
-    let position = match get_string(cx, &key)? {
+    let position = match get_expanded(cx, &key)? {
         // A missing value is an endless sequence of zeros.
         None if bit => -1,
         None => 0,
         Some(found) => {
-            let bytes = cx.data.db(&key).string(found);
+            let bytes = &*string_bytes(cx.data.db(&key), Some(found));
             match range.resolve(bytes.len()) {
                 None => -1,
                 Some((from, to)) => match find_bit(bytes, from, to, bit) {

@@ -11,8 +11,8 @@ use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, RO, RW, UPDATE, VARIABLE_FLAGS};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::bitmap::{bit_offset, find_for_growth, string_length, write_at};
-use crate::data::string::{find_string, get_string};
+use crate::data::bitmap::{bit_offset, find_for_growth, write_at};
+use crate::data::string::{find_string, get_expanded, string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -312,9 +312,9 @@ fn bitfield_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn read_all(cx: &mut Cx<'_>, key: &Key<'_>, operations: &[FieldOperation]) -> Result<(), Error> {
-    let found = get_string(cx, key)?;
+    let found = get_expanded(cx, key)?;
     let db = cx.data.db(key);
-    let bytes = found.map_or(&[][..], |found| db.string(found));
+    let bytes = &*string_bytes(db, found);
     cx.reply.array(operations.len());
     for operation in operations {
         let raw = read_bits(bytes, operation.offset, operation.encoding.bits);
@@ -339,7 +339,7 @@ fn run_all(
     let mut changes = 0;
     cx.reply.array(operations.len());
     for operation in operations {
-        let bytes = found.map_or(&[][..], |found| cx.data.db(key).string(found));
+        let bytes = &*string_bytes(cx.data.db(key), found);
         let raw = read_bits(bytes, operation.offset, operation.encoding.bits);
         let (reply, written) = operation.apply(raw);
         match reply {
@@ -372,7 +372,7 @@ fn write_field(
 ) -> Result<(), Error> {
     let first = (operation.offset / 8) as usize;
     let touched = operation.end() - first;
-    let mut window = window_at(found.map_or(&[][..], |found| cx.data.db(key).string(found)), first);
+    let mut window = window_at(&string_bytes(cx.data.db(key), found), first);
     write_bits(&mut window, (operation.offset % 8) as u32, operation.encoding.bits, new);
     write_at(cx, key, found, first, &window[..touched])
 }

@@ -13,7 +13,7 @@ use crate::core::context::Cx;
 use crate::data::string::{edit, find_string};
 use larder_base::num::parse_i64;
 use larder_resp::error::Error;
-use larder_store::db::{Db, Found};
+use larder_store::db::Found;
 use larder_store::key::Key;
 
 pub(crate) mod bit;
@@ -43,11 +43,6 @@ fn bit_offset(cx: &mut Cx<'_>, text: &[u8], bits: Option<u32>) -> Result<u64, Er
 fn find_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, length: usize) -> Result<Option<Found>, Error> {
     let found = find_string(cx, key)?;
     edit::make_room(cx, key, found, length)
-}
-
-/// Returns the length of an entry's string, or 0 without an entry.
-fn string_length(db: &Db, found: Option<Found>) -> usize {
-    found.map_or(0, |found| db.string(found).len())
 }
 
 /// Writes bytes into the key's string. Zero bytes fill a gap before them.

@@ -1,20 +1,23 @@
 //! The patterns of BY and GET: the key, and optionally the field, that an element refers to.
 
+use std::borrow::Cow;
+
 use crate::core::data::Data;
 use larder_base::num::IntegerText;
-use larder_store::key::Key;
 use larder_store::value::ValueRef;
 use larder_store::value::listpack::Element;
 
 /// Longest decimal form of an integer.
 const INTEGER_TEXT_MAX: usize = 20;
 
-/// A borrowed text, or the text of an integer that the value stores in binary form.
-#[derive(Clone, Copy)]
+/// A borrowed text, or one that the store has in another form.
+#[derive(Clone)]
 pub(crate) enum TextRef<'a> {
     Bytes(&'a [u8]),
-    /// The text and its length.
+    /// The text of an integer, and its length.
     Number([u8; INTEGER_TEXT_MAX], u8),
+    /// A compressed string.
+    Expanded(Box<[u8]>),
 }
 
 impl TextRef<'_> {
@@ -23,6 +26,7 @@ impl TextRef<'_> {
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
+            Self::Expanded(bytes) => bytes,
             Self::Number(text, len) => text.get(..usize::from(*len)).unwrap_or_default(),
         }
     }
@@ -85,10 +89,10 @@ impl Lookups {
         &mut self,
         data: &'d Data<'_>,
         pattern: SortPattern<'_>,
-        element: TextRef<'d>,
+        element: &TextRef<'d>,
     ) -> Option<TextRef<'d>> {
         let (prefix, suffix, field) = match pattern {
-            SortPattern::Itself => return Some(element),
+            SortPattern::Itself => return Some(element.clone()),
             SortPattern::Nothing => return None,
             SortPattern::Key { prefix, suffix, field } => (prefix, suffix, field),
         };
@@ -100,17 +104,13 @@ impl Lookups {
         let db = data.existing_db(&key);
         let found = db.and_then(|db| db.peek_live(&key, data.now_ms()));
         data.count_read(&key, found, false);
-        match (db?.value(found?), field) {
-            (ValueRef::Str(bytes), None) => Some(TextRef::Bytes(bytes)),
-            (ValueRef::Hash(hash), Some(field)) => hash.get(field, data.now_ms()).map(TextRef::from),
-            _ => None,
-        }
+        let Some(field) = field else {
+            return Some(match db?.plain_string(found?)? {
+                Cow::Borrowed(bytes) => TextRef::Bytes(bytes),
+                Cow::Owned(bytes) => TextRef::Expanded(bytes.into()),
+            });
+        };
+        let ValueRef::Hash(hash) = db?.collection(found?)? else { return None };
+        hash.get(field, data.now_ms()).map(TextRef::from)
     }
-}
-
-/// Returns the value of a key whose shard is locked.
-pub(crate) fn locked_value<'d>(data: &'d Data<'_>, key: &Key<'_>) -> Option<ValueRef<'d>> {
-    let db = data.existing_db(key)?;
-    let found = db.peek_live(key, data.now_ms())?;
-    Some(db.value(found))
 }

@@ -5,7 +5,7 @@
 use crate::core::context::Cx;
 use crate::core::data::Data;
 use crate::data::growth;
-use crate::data::sort::pattern::{Lookups, TextRef, locked_value};
+use crate::data::sort::pattern::{Lookups, TextRef};
 use crate::data::sort::{Limit, SortOptions};
 use larder_base::num::parse_f64;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -52,7 +52,8 @@ pub(crate) fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) 
     cx.data.get(key);
     let thresholds = cx.thresholds();
     let mut lookups = Lookups::default();
-    let value = locked_value(&cx.data, key);
+    let entry = cx.data.existing_db(key).and_then(|db| Some((db, db.peek_live(key, cx.data.now_ms())?)));
+    let value = entry.map(|(db, found)| db.collection(found).ok_or(Error::WrongType)).transpose()?;
     let is_for_good = options.store.is_some() || cx.session.in_script;
     if options.as_stored && is_for_good && matches!(value, Some(ValueRef::Set(_))) {
         // A set has no stable order that a stored list or a script could rely on, so it is sorted by text.
@@ -60,9 +61,8 @@ pub(crate) fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) 
         options.alpha = true;
         options.by = None;
     }
-    let elements_max = growth::room_bytes(cx) / (size_of::<TextRef<'_>>() + 2 * size_of::<SortItem<'_>>());
     let outcome = match value {
-        Some(value) => sort_elements(&cx.data, value, &options, &mut lookups, elements_max),
+        Some(value) => sort_elements(&cx.data, value, &options, &mut lookups, growth::room_bytes(cx)),
         None => Ok(Vec::new()),
     };
     let items = outcome?;
@@ -87,15 +87,17 @@ fn resolve_limit(limit: Limit, len: usize) -> Range<usize> {
 /// Returns the requested elements in order.
 ///
 /// # Errors
-/// `WRONGTYPE`, a weight that is not a number, or more than `elements_max` elements to sort.
+/// `WRONGTYPE`, a weight that is not a number, or elements and weights of more than `room_bytes`.
 fn sort_elements<'d>(
     data: &'d Data<'_>,
     value: ValueRef<'d>,
     options: &SortOptions<'_>,
     lookups: &mut Lookups,
-    elements_max: usize,
+    mut room_bytes: usize,
 ) -> Result<Vec<SortItem<'d>>, Error> {
-    let elements = load(value, options, elements_max)?;
+    const ELEMENT_BYTES: usize = size_of::<TextRef<'_>>() + 2 * size_of::<SortItem<'_>>();
+    let elements = load(value, options, room_bytes / ELEMENT_BYTES)?;
+    room_bytes -= elements.len() * ELEMENT_BYTES;
     let mut items = Vec::with_capacity(elements.len());
     if options.as_stored {
         items.extend(elements.into_iter().map(|element| SortItem { element, weight: SortWeight::Itself }));
@@ -104,8 +106,13 @@ fn sort_elements<'d>(
     let mut failure = None;
     for element in elements {
         // As in Redis, an error does not end the lookups, so that hits and misses are the same.
-        match weight_of(data, element, options, lookups) {
-            Ok(weight) => items.push(SortItem { element, weight }),
+        match weight_of(data, &element, options, lookups) {
+            Ok(weight) => {
+                if let SortWeight::Text(Some(TextRef::Expanded(text))) = &weight {
+                    room_bytes = room_bytes.checked_sub(text.len()).ok_or(growth::NO_ROOM_TO_WORK)?;
+                }
+                items.push(SortItem { element, weight });
+            }
             Err(error) => failure = Some(error),
         }
     }
@@ -166,7 +173,7 @@ fn load<'d>(
 
 fn weight_of<'d>(
     data: &'d Data<'_>,
-    element: TextRef<'d>,
+    element: &TextRef<'d>,
     options: &SortOptions<'_>,
     lookups: &mut Lookups,
 ) -> Result<SortWeight<'d>, Error> {
@@ -204,7 +211,7 @@ fn write(
             reply.bulk(item.element.bytes());
         }
         for &get in &options.gets {
-            match lookups.find(data, get, item.element) {
+            match lookups.find(data, get, &item.element) {
                 Some(text) => reply.bulk(text.bytes()),
                 None => reply.null(),
             }
@@ -237,7 +244,7 @@ fn collect(
             push(item.element.bytes())?;
         }
         for &get in &options.gets {
-            match lookups.find(&cx.data, get, item.element) {
+            match lookups.find(&cx.data, get, &item.element) {
                 Some(text) => push(text.bytes())?,
                 None => push(b"")?,
             }

@@ -133,7 +133,7 @@ fn delex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         let comparison = Comparison::of_option(&args[2])
             .ok_or(Error::Fixed("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
-        is_spared = !comparison.holds(Some(cx.data.db(&key).string(found)), &args[3])?;
+        is_spared = !comparison.holds(cx.data.db(&key).plain_string(found).as_deref(), &args[3])?;
     }
     delete_unless(cx, &key, is_spared);
     Ok(())
@@ -141,7 +141,8 @@ fn delex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn delifeq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let is_spared = find_string(cx, &key)?.is_some_and(|found| *cx.data.db(&key).string(found) != args[2]);
+    let is_spared = find_string(cx, &key)?
+        .is_some_and(|found| cx.data.db(&key).plain_string(found).as_deref() != Some(&args[2]));
     delete_unless(cx, &key, is_spared);
     Ok(())
 }
@@ -157,8 +158,8 @@ fn delete_unless(cx: &mut Cx<'_>, key: &Key<'_>, is_spared: bool) {
 
 fn digest(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    match get_string(cx, &key)? {
-        Some(found) => cx.reply.bulk_str(&digest_of(cx.data.db(&key).string(found))),
+    match get_string(cx, &key)?.and_then(|found| cx.data.db(&key).plain_string(found)) {
+        Some(value) => cx.reply.bulk_str(&digest_of(&value)),
         None => cx.reply.null(),
     }
     Ok(())

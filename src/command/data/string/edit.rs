@@ -10,7 +10,7 @@ use crate::core::spec::key_spec::{INSERT, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::growth;
-use crate::data::string::{find_string, store};
+use crate::data::string::{expand, find_string, store, string_length};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -54,7 +54,7 @@ fn append(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let value = &args[2];
     let found = find_string(cx, &key)?;
     let length = if let Some(found) = found {
-        let present = cx.data.db(&key).string(found).len();
+        let present = string_length(cx.data.db(&key), Some(found));
         check_length(cx, present, value.len())?;
         let found = make_room(cx, &key, Some(found), present + value.len())?;
         edit(cx, &key, found, "append", |string| string.append(value))?
@@ -72,7 +72,7 @@ fn setrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let value = &args[3];
     let found = find_string(cx, &key)?;
-    let present = found.map_or(0, |found| cx.data.db(&key).string(found).len());
+    let present = string_length(cx.data.db(&key), found);
     let length = if value.is_empty() {
         present
     } else {
@@ -105,7 +105,7 @@ fn check_length(cx: &mut Cx<'_>, before: usize, added: usize) -> Result<(), Erro
     if length > cx.worker.config().proto_max_bulk_len { Err(Error::StringTooLong) } else { Ok(()) }
 }
 
-/// Makes room for the string `found` to have at least `length` bytes. Returns its entry, which eviction may have removed.
+/// Makes room for the string `found` to be plain and have at least `length` bytes. Returns its entry, which eviction may have removed.
 ///
 /// # Errors
 /// `OOM`, or `WRONGTYPE` if another client has replaced the value in between.
@@ -118,8 +118,9 @@ pub(crate) fn make_room(
 ) -> Result<Option<Found>, Error> {
     let bytes = cx.data.db(key).string_growth_bytes(found, length);
     if bytes < growth::EVICTION_MIN_BYTES {
-        return Ok(found);
+        return expand(cx, key, found);
     }
     growth::make_room(cx, key, bytes)?;
-    find_string(cx, key)
+    let found = find_string(cx, key)?;
+    expand(cx, key, found)
 }

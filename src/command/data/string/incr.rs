@@ -101,7 +101,10 @@ fn add(cx: &mut Cx<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
     let found = find_string(cx, &key)?;
     let now_ms = cx.now_ms;
     let db = cx.data.db(&key);
-    let present = found.map_or(Some(0), |found| parse_i64(db.string(found))).ok_or(Error::NotAnInteger)?;
+    let present = match found.and_then(|found| db.plain_string(found)) {
+        Some(text) => parse_i64(&text).ok_or(Error::NotAnInteger)?,
+        None => 0,
+    };
     let sum = present.checked_add(increment).ok_or(Error::IncrementOverflow)?;
     let mut text = IntegerText::new();
     let text = text.format(sum);
@@ -121,8 +124,8 @@ fn incrbyfloat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = find_string(cx, &key)?;
     let db = cx.data.db(&key);
-    let present = found.map_or(&b"0"[..], |found| db.string(found));
-    let sum = add_decimals(present, &args[2]).map_err(|error| match error {
+    let present = found.and_then(|found| db.plain_string(found));
+    let sum = add_decimals(present.as_deref().unwrap_or(b"0"), &args[2]).map_err(|error| match error {
         DecimalAddError::NotAFloat => Error::NotAFloat,
         DecimalAddError::Infinite => Error::IncrementNotFinite,
     })?;

@@ -240,12 +240,13 @@ fn add<N: Number>(
     let [lower, upper] = options.bounds::<N>()?;
     let expiry = options.expiry(cx.now_ms)?;
     let found = find_string(cx, key)?;
-    let present = match found.map(|found| N::parse(cx.data.db(key).string(found))) {
-        None => N::ZERO,
-        Some(Some(Extended::Finite(present))) => present,
-        Some(Some(_)) => return Err(Error::Fixed("ERR value cannot be Infinity")),
-        Some(None) => return Err(N::INVALID),
-    };
+    let present =
+        match found.and_then(|found| cx.data.db(key).plain_string(found)).map(|text| N::parse(&text)) {
+            None => N::ZERO,
+            Some(Some(Extended::Finite(present))) => present,
+            Some(Some(_)) => return Err(Error::Fixed("ERR value cannot be Infinity")),
+            Some(None) => return Err(N::INVALID),
+        };
     let overflow = if increment < N::ZERO { Extended::TooLow } else { Extended::TooHigh };
     let sum = present.checked_add(increment).map_or(overflow, Extended::Finite);
     let bounded = sum.clamp(lower, upper);

@@ -14,7 +14,7 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::data::string::get_string;
+use crate::data::string::{get_string, string_length};
 use crate::dispatch::locks;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -86,8 +86,8 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = LcsRequest::parse(args.from_index(3))?;
     // Reading the second key may remove an expired entry, which invalidates the first result.
     let left_found = if left_found.is_some() { cx.data.find(&left) } else { None };
-    let left_length = length(cx, &left, left_found);
-    let right_length = length(cx, &right, right_found);
+    let left_length = string_length(cx.data.db(&left), left_found);
+    let right_length = string_length(cx.data.db(&right), right_found);
     check_size(cx, left_length, right_length)?;
     let left = value(cx, &left, left_found);
     let right = value(cx, &right, right_found);
@@ -105,17 +105,9 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn length(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> usize {
-    found.map_or(0, |found| cx.data.db(key).string(found).len())
-}
-
 /// Returns the string, empty without an entry. Long strings are shared, not copied.
 fn value(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Bytes {
-    let Some(found) = found else {
-        return Bytes::new();
-    };
-    let db = cx.data.db(key);
-    db.shared_string(found).map_or_else(|| Bytes::copy_from_slice(db.string(found)), Bytes::clone)
+    found.and_then(|found| cx.data.db(key).string(found)?.to_bytes()).unwrap_or_default()
 }
 
 /// Rejects strings whose table would be too large in Redis.

@@ -13,11 +13,14 @@
 //! A command must check the type of an entry with [`require_string`] before it reads the value. A value is copied
 //! once, from the request into the store. Long values are shared with replies instead of copied.
 
+use std::borrow::Cow;
+
 use crate::core::context::Cx;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StringValue};
+use larder_store::compression::Frame;
+use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
 use larder_store::key::Key;
 use larder_store::memory::size_class::size_class;
 use larder_store::value::{Value, ValueType};
@@ -62,10 +65,48 @@ pub(crate) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found
     require_string(cx, key, found)
 }
 
+/// As [`get_string`], for a command that reads only a part of the string, or is often repeated. A compressed string becomes
+/// plain if there is room, so that the next such command need not expand it.
+pub(crate) fn get_expanded(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
+    let Some(found) = get_string(cx, key)? else { return Ok(None) };
+    let Some(bytes) = cx.data.db(key).expansion_bytes(found) else { return Ok(Some(found)) };
+    // The keyspace counts the earlier expansions of this request only at its end.
+    let total_bytes = cx.worker.growth.estimated_bytes + bytes;
+    let is_pinned = cx.data.rule(key.bytes).is_some_and(|rule| rule.options.is_pinned);
+    // Pinned keys have a share that only writes may use up.
+    if is_pinned || !cx.hub.keyspace.has_room_to_expand(total_bytes) {
+        return Ok(Some(found));
+    }
+    cx.worker.growth.estimated_bytes = total_bytes;
+    Ok(cx.data.db(key).expand(key, found).unwrap_or(Some(found)))
+}
+
+/// Makes a string plain before an edit, and returns its entry.
+///
+/// # Errors
+/// `OOM`.
+#[inline]
+pub(crate) fn expand(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Result<Option<Found>, Error> {
+    let Some(found) = found else { return Ok(None) };
+    cx.data.db(key).expand(key, found).map_err(|_| Error::OutOfMemory)
+}
+
+/// The bytes of an entry's string. A missing or damaged one has none.
+#[inline]
+pub(crate) fn string_bytes(db: &Db, found: Option<Found>) -> Cow<'_, [u8]> {
+    found.and_then(|found| db.plain_string(found)).unwrap_or_default()
+}
+
+/// The length of an entry's string, or 0 without an entry.
+#[inline]
+pub(crate) fn string_length(db: &Db, found: Option<Found>) -> usize {
+    found.and_then(|found| db.string(found)).map_or(0, StoredString::len)
+}
+
 /// Writes an entry's string, or null without an entry and for another type.
 #[inline(always)]
 pub(crate) fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
-    match found.and_then(|found| db.string_value(found)) {
+    match found.and_then(|found| db.string(found)) {
         Some(value) => write_string(reply, value),
         None => reply.null(),
     }
@@ -87,11 +128,18 @@ fn read_and_write(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<bool> {
 
 /// Writes a stored string.
 #[inline(always)]
-fn write_string(reply: &mut Reply, value: StringValue<'_>) {
+fn write_string(reply: &mut Reply, value: StoredString<'_>) {
     match value {
-        StringValue::Inline(bytes) => reply.bulk_inline(bytes),
-        StringValue::Shared(bytes) => reply.bulk_shared(bytes.clone()),
+        StoredString::Inline(bytes) => reply.bulk_inline(bytes),
+        StoredString::Shared(bytes) => reply.bulk_shared(bytes.clone()),
+        StoredString::Compressed(frame) => write_frame(reply, frame),
     }
+}
+
+/// Expands a string into the reply.
+#[inline(never)]
+fn write_frame(reply: &mut Reply, frame: Frame<'_>) {
+    reply.bulk_with(frame.plain_bytes(), |out| frame.expand_into(out));
 }
 
 /// Stores a string, counts the change and records it as `event`. As in Redis, a key with an expiration in the past
@@ -120,11 +168,16 @@ fn store(
     Ok(())
 }
 
-/// A long value that keeps the buffer of its request, if that takes no more memory than a copy would.
+/// A long value that keeps the buffer of its request, if that takes hardly more memory than the store counts for it.
 #[inline(always)]
 fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
+    /// jemalloc rounds allocations of this length to pages, whereas the store counts the value's size class.
+    const PAGE_BYTES: usize = 4096;
+    /// The part of a value that may be uncounted. The rest of the request takes one more page if the value fills its class.
+    const UNCOUNTED_DIVISOR: usize = 64;
     let input = cx.worker.long_input.as_ref()?;
-    if size_class(input.capacity()) != size_class(value.len()) {
+    let allowed_bytes = size_class(value.len()) + value.len() / UNCOUNTED_DIVISOR;
+    if input.capacity().next_multiple_of(PAGE_BYTES) > allowed_bytes {
         return None;
     }
     input.share(value).map(Value::Str)

@@ -1,6 +1,7 @@
 //! GET, STRLEN, GETRANGE and SUBSTR: read-only commands.
 //!
-//! They change only access data and counters, and allocate nothing, except for the lease of a miss under GUARD.
+//! They change only access data and counters, and allocate nothing, except for the lease of a miss under GUARD. GETRANGE
+//! also expands a compressed string in the store.
 
 use crate::cache::guard::{self, GuardedRead};
 use crate::core::context::Cx;
@@ -9,11 +10,12 @@ use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::string::{get_string, read_and_write};
+use crate::data::string::{get_expanded, get_string, read_and_write, string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::shape::Shape;
+use larder_store::db::StoredString;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -91,7 +93,7 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn strlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let length = get_string(cx, &key)?.map_or(0, |found| cx.data.read_db(&key).string(found).len());
+    let length = get_string(cx, &key)?.map_or(0, |found| string_length(cx.data.read_db(&key), Some(found)));
     cx.reply.integer(length as i64);
     Ok(())
 }
@@ -100,15 +102,16 @@ fn getrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let start = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let end = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;
     let key = cx.data.key(&args[1]);
-    let Some(found) = get_string(cx, &key)? else {
+    let Some(found) = get_expanded(cx, &key)? else {
         cx.reply.bulk(b"");
         return Ok(());
     };
     let db = cx.data.read_db(&key);
-    let range = range(start, end, db.string(found).len());
-    match db.shared_string(found) {
-        Some(value) => cx.reply.bulk_shared(value.slice(range)),
-        None => cx.reply.bulk(&db.string(found)[range]),
+    if let Some(StoredString::Shared(value)) = db.string(found) {
+        cx.reply.bulk_shared(value.slice(range(start, end, value.len())));
+    } else {
+        let value = string_bytes(db, Some(found));
+        cx.reply.bulk(&value[range(start, end, value.len())]);
     }
     Ok(())
 }

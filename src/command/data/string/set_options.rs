@@ -109,7 +109,7 @@ impl SetCondition<'_> {
                 return Err(Error::WrongType);
             }
             Self::Compares(comparison, operand) => {
-                comparison.holds(found.map(|found| db.string(found)), operand)?
+                comparison.holds(found.and_then(|found| db.plain_string(found)).as_deref(), operand)?
             }
         })
     }

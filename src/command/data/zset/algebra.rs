@@ -288,8 +288,8 @@ fn look_up(cx: &mut Cx<'_>, keys: &[&[u8]]) -> Result<(), Error> {
     for name in keys {
         let key = cx.data.key(name);
         if let Some(found) = cx.data.get(&key) {
-            match cx.data.db(&key).value(found) {
-                ValueRef::SortedSet(_) | ValueRef::Set(_) => {}
+            match cx.data.db(&key).collection(found) {
+                Some(ValueRef::SortedSet(_) | ValueRef::Set(_)) => {}
                 _ => return Err(Error::WrongType),
             }
         }
@@ -303,7 +303,7 @@ fn inputs<'d>(data: &'d Data<'_>, keys: &[&[u8]], weights: Option<&[f64]>) -> Ve
         let key = data.key(name);
         let db = data.existing_db(&key)?;
         let found = db.peek_live(&key, data.now_ms())?;
-        match db.value(found) {
+        match db.collection(found)? {
             ValueRef::SortedSet(set) => Some(InputMembers::Sorted(set)),
             ValueRef::Set(set) => Some(InputMembers::Plain(set)),
             _ => None,

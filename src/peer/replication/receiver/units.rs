@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use crate::replication::blocks;
 use crate::slots::claim::Claim;
 use crate::slots::ownership::SlotOwnership;
-use crate::task_yield::{run_blocking, wait_for_shards, yield_to_others};
+use crate::task_yield::{run_blocking, wait_for_shards, wait_for_training, yield_to_others};
 use crate::transport::threads::{NodeThreads, task_result};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
@@ -128,6 +128,7 @@ impl Applier {
         let mut import = SlotImport::of_hidden(slots.iter());
         import.set_clock_offset(unit.sent_ms, unit.received_ms);
         let shards = keyspace.shard_map().shards_of(slots.iter());
+        wait_for_training(keyspace).await;
         wait_for_shards(keyspace, shards).await;
         let is_split = unit.chunks.len() > 1;
         let mut in_steps = None;
@@ -151,6 +152,7 @@ impl Applier {
             }
             let mut records = Bytes::from(records);
             while !records.is_empty() {
+                wait_for_training(keyspace).await;
                 let done = self.apply_step(&mut import, &records).await.map_err(UnitError::Import)?;
                 records.advance(done.min(records.len()));
                 if pace.step().await {

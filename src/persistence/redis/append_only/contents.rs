@@ -99,7 +99,8 @@ fn take_keys(hub: &Hub) -> u64 {
                 for name in &names {
                     let Some(found) = db.peek(&hub.keyspace.map_of(number).key(name)) else { continue };
                     let key = of_bytes(SEED, number as u64, name);
-                    let value = of_whole_value(db.value(found), key);
+                    let value =
+                        db.plain_value(found, &mut Vec::new()).map_or(0, |value| of_whole_value(value, key));
                     let expires_at_ms = db.expires_at_ms(found).unwrap_or(0);
                     sum = sum.wrapping_add(of_bytes(key, value, &expires_at_ms.to_le_bytes()));
                 }

@@ -211,7 +211,7 @@ fn a_clock_difference_does_not_expire_fields() {
         let key = target.shard_map().key(&hash);
         let mut shard = target.lock(key.shard);
         let found = shard.db(0).peek(&key).expect("it has arrived");
-        let ValueRef::Hash(hash) = shard.db(0).value(found) else { panic!("it is a hash") };
+        let Some(ValueRef::Hash(hash)) = shard.db(0).collection(found) else { panic!("it is a hash") };
         assert_eq!(
             hash.expires_at_ms(field, now_ms),
             Some(expires_at_ms),
@@ -583,7 +583,9 @@ fn group_times(keyspace: &Keyspace, name: &[u8]) -> Vec<u64> {
     let key = keyspace.shard_map().key(name);
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
-    let ValueRef::Stream(stream) = db.value(db.peek(&key).expect("it exists")) else { panic!("no stream") };
+    let Some(ValueRef::Stream(stream)) = db.collection(db.peek(&key).expect("it exists")) else {
+        panic!("no stream")
+    };
     let mut times = Vec::new();
     for (_, group) in stream.groups() {
         times.extend(group.pending_from(StreamId::MIN).map(|(_, nack)| nack.delivery_ms));

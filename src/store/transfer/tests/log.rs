@@ -204,7 +204,7 @@ impl World {
         let db = shard.db(0);
         let Some(found) = db.find(&from, self.now_ms) else { return };
         let room = db.room().expect("room");
-        let detached = db.detach(&from, found, room);
+        let detached = db.detach(&from, found, room).expect("it is intact");
         let replaced = db.find(&to, self.now_ms);
         db.attach(&to, replaced, detached, self.now_ms).expect("room");
     }

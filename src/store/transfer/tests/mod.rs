@@ -70,7 +70,15 @@ pub(crate) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
             let found = db.found(handle);
             let Metadata { expires_at_ms, raw, attributes } = db.metadata(found);
             let kept_until_ms = expires_at_ms.map(|ms| ms + u64::from(attributes.stale_seconds()) * 1000);
-            let value = ([&content(db.value(found)), attributes.as_bytes()].concat(), kept_until_ms, raw);
+            let value = (
+                [
+                    &content(db.plain_value(found, &mut Vec::new()).expect("it is intact")),
+                    attributes.as_bytes(),
+                ]
+                .concat(),
+                kept_until_ms,
+                raw,
+            );
             entries.insert(db.table.key(handle).to_vec(), value);
         }
     }

@@ -10,6 +10,7 @@ use super::writes::{any_key, change_key};
 use super::{
     OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove, send_all, set,
 };
+use crate::compression::Mode;
 use crate::db::ExpiryUpdate;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
@@ -18,6 +19,7 @@ use crate::expiry::active::ActiveExpiry;
 use crate::index::scan::ScanCursor;
 use crate::keyspace::Keyspace;
 use crate::memory::defrag::Defragmenter;
+use crate::tests::{is_compressed_seed, stir_compression};
 use crate::transfer::export::SlotExport;
 use crate::transfer::import::SlotImport;
 use crate::transfer::send_buffer::SendBuffer;
@@ -38,6 +40,8 @@ struct World {
     keys: u64,
     /// The target evicts entries.
     evicts: bool,
+    /// Whether both sides compress every string.
+    compresses: bool,
     overflows: u64,
     restarts: u64,
 }
@@ -49,6 +53,11 @@ impl World {
         let mut one = |salt: u64| keyspace(rng.below(3) as u32, policies[rng.below(4) as usize], seed ^ salt);
         let source = one(0);
         let target = one(1 << 40);
+        let compresses = is_compressed_seed(seed);
+        if compresses {
+            source.set_compression(Mode::Always);
+            target.set_compression(Mode::Always);
+        }
         let slots = migrating_slots();
         for number in 0..OWN_KEYS {
             set(&target, format!("{OWN}{number}").as_bytes(), b"own", ExpiryUpdate::Clear, START_MS);
@@ -66,6 +75,7 @@ impl World {
             rng,
             overflows: 0,
             restarts: 0,
+            compresses,
         }
     }
 
@@ -128,6 +138,10 @@ impl World {
     }
 
     fn step(&mut self) {
+        if self.compresses {
+            stir_compression(&self.source, &mut self.rng);
+            stir_compression(&self.target, &mut self.rng);
+        }
         match self.rng.below(100) {
             0..=69 => self.write(),
             70..=75 => {

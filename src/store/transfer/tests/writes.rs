@@ -88,7 +88,7 @@ pub(crate) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &
         }
         (13, _) => write_range(db, &key, found, rng.below(10_000) as usize, &value, now_ms),
         (14, Some(found)) => {
-            let same: Vec<u8> = db.string(found).iter().map(|byte| !byte).collect();
+            let same: Vec<u8> = db.plain_string(found).expect("a string").iter().map(|byte| !byte).collect();
             db.overwrite(&key, found, &same, now_ms);
         }
         (15..=16, Some(found)) => {

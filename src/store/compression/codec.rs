@@ -1,0 +1,251 @@
+//! Dictionaries, and the calls of Zstandard.
+//!
+//! A string of less than 128 KiB becomes a frame with a single block (RFC 8878). An entry keeps only the content of that block.
+//! The headers would add ten bytes to frames of 70, and all of them follow from the two lengths.
+//!
+//! Each thread has its own contexts and buffers, because the readers of a hot key share their lock.
+
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::io::Cursor;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use zstd_safe::{CCtx, CDict, DCtx, DDict};
+
+use larder_base::clock::thread_cpu_ns;
+
+/// Longest string that is compressed. Zstandard may split a longer one into several blocks.
+pub(crate) const PLAIN_BYTES_MAX: usize = 128 * 1024 - 1;
+/// Bytes of a block's header. [`Encoder::compress`] leaves them to its caller.
+pub(crate) const BLOCK_HEADER_BYTES: usize = 3;
+/// Zstandard's default level. Level 1 loses up to a tenth, and higher levels gain at most 3 %.
+pub(super) const LEVEL: i32 = 3;
+
+const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
+/// The bit of a frame's descriptor which says that no window size follows.
+const SINGLE_SEGMENT: u8 = 1 << 5;
+/// The descriptor of a frame with four bytes of content size, and with neither dictionary ID nor checksum.
+const DESCRIPTOR: u8 = 2 << 6 | SINGLE_SEGMENT;
+const LAST_BLOCK: u32 = 1;
+const COMPRESSED_BLOCK: u32 = 2 << 1;
+const BLOCK_SIZE_SHIFT: u32 = 3;
+/// One in this many calls is timed. It is a prime, so that it meets all steps of a client's pattern.
+const TIMED_PERIOD: u64 = 251;
+
+/// The counters of all dictionaries of a keyspace.
+#[derive(Debug, Default)]
+pub(super) struct Meter {
+    pub(super) dictionary_bytes: AtomicU64,
+    pub(super) cpu_ns: AtomicU64,
+    pub(super) unreadable_values: AtomicU64,
+}
+
+impl Meter {
+    /// Runs `work`, and adds the CPU time of some calls for all of them. `calls` counts those of this thread.
+    #[inline(always)]
+    fn time<R>(&self, calls: &mut u64, work: impl FnOnce() -> R) -> R {
+        *calls += 1;
+        let readings_ns = calls.is_multiple_of(TIMED_PERIOD).then(|| [thread_cpu_ns(), thread_cpu_ns()]);
+        let result = work();
+        if let Some([first_ns, began_ns]) = readings_ns {
+            // A reading of this clock takes about as long as the expansion of a short value.
+            let took_ns = (thread_cpu_ns() - began_ns).saturating_sub(began_ns - first_ns);
+            self.cpu_ns.fetch_add(took_ns * TIMED_PERIOD, Ordering::Relaxed);
+        }
+        result
+    }
+}
+
+/// Memory that counts in a [`Meter`] until it is dropped.
+struct Charge {
+    meter: Arc<Meter>,
+    bytes: u64,
+}
+
+impl Charge {
+    fn new(meter: &Arc<Meter>, bytes: usize) -> Self {
+        meter.dictionary_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        Self { meter: Arc::clone(meter), bytes: bytes as u64 }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.meter.dictionary_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// A dictionary, as far as its frames need it.
+pub(crate) struct Dictionary {
+    /// No other dictionary of the keyspace has this number as long as this one exists.
+    pub(crate) number: u8,
+    tables: DDict<'static>,
+    charge: Charge,
+}
+
+/// A dictionary with the tables that compression needs. These take six times as much memory.
+pub(crate) struct Encoder {
+    pub(crate) dictionary: Arc<Dictionary>,
+    tables: CDict<'static>,
+    charge: Charge,
+}
+
+impl fmt::Debug for Dictionary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Dictionary({})", self.number)
+    }
+}
+
+impl fmt::Debug for Encoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Encoder({})", self.dictionary.number)
+    }
+}
+
+#[derive(Default)]
+struct CompressionContext {
+    zstd: Option<CCtx<'static>>,
+    calls: u64,
+}
+
+#[derive(Default)]
+struct ExpansionContext {
+    zstd: Option<DCtx<'static>>,
+    calls: u64,
+    /// The frame with its headers.
+    frame: Vec<u8>,
+}
+
+thread_local! {
+    static COMPRESSION: RefCell<CompressionContext> = RefCell::default();
+    static EXPANSION: RefCell<ExpansionContext> = RefCell::default();
+    /// The output of the last compression, whose capacity the next one reuses.
+    static OUTPUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// The memory of this thread's contexts.
+pub(super) fn context_bytes() -> usize {
+    COMPRESSION.with_borrow(|context| context.zstd.as_ref().map_or(0, CCtx::sizeof))
+        + EXPANSION.with_borrow(|context| context.zstd.as_ref().map_or(0, DCtx::sizeof))
+}
+
+/// A compressed string in the buffer of its thread.
+pub(crate) struct Block {
+    frame: Vec<u8>,
+    /// Position of the block's header in `frame`.
+    start: usize,
+}
+
+impl Block {
+    /// The bytes that [`Dictionary::expand`] needs.
+    pub(crate) fn content(&self) -> &[u8] {
+        &self.frame[self.start + BLOCK_HEADER_BYTES..]
+    }
+
+    /// The content after another header.
+    pub(crate) fn with_header(&mut self, header: [u8; BLOCK_HEADER_BYTES]) -> &[u8] {
+        self.frame[self.start..][..BLOCK_HEADER_BYTES].copy_from_slice(&header);
+        &self.frame[self.start..]
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        OUTPUT.set(std::mem::take(&mut self.frame));
+    }
+}
+
+/// The header of the only block of a frame. Zstandard stores a string as it is unless that is longer.
+fn block_header(content_bytes: usize, plain_bytes: usize) -> [u8; BLOCK_HEADER_BYTES] {
+    let kind = if content_bytes == plain_bytes { 0 } else { COMPRESSED_BLOCK };
+    let [header @ .., _] = ((content_bytes as u32) << BLOCK_SIZE_SHIFT | kind | LAST_BLOCK).to_le_bytes();
+    header
+}
+
+impl Encoder {
+    /// Loads a dictionary. `extra_bytes` count as its memory, too. `None` if it is invalid, or memory is lacking.
+    pub(super) fn new(content: &[u8], number: u8, meter: &Arc<Meter>, extra_bytes: usize) -> Option<Self> {
+        let tables = DDict::try_create(content)?;
+        let charge = Charge::new(meter, tables.sizeof());
+        let dictionary = Arc::new(Dictionary { number, tables, charge });
+        let tables = CDict::try_create(content, LEVEL)?;
+        let charge = Charge::new(meter, tables.sizeof() + extra_bytes);
+        Some(Self { dictionary, tables, charge })
+    }
+
+    /// Memory in bytes, with that of the dictionary.
+    pub(super) fn bytes(&self) -> u64 {
+        self.charge.bytes + self.dictionary.charge.bytes
+    }
+
+    /// Compresses up to [`PLAIN_BYTES_MAX`] bytes. `None` if memory is lacking, or if the headers of the frame could not be
+    /// restored.
+    #[inline]
+    pub(crate) fn compress(&self, plain: &[u8]) -> Option<Block> {
+        debug_assert!(plain.len() <= PLAIN_BYTES_MAX);
+        let mut block = Block { frame: OUTPUT.take(), start: 0 };
+        block.frame.clear();
+        block.frame.reserve_exact(zstd_safe::compress_bound(plain.len()));
+        COMPRESSION.with_borrow_mut(|CompressionContext { zstd, calls }| {
+            if zstd.is_none() {
+                *zstd = CCtx::try_create();
+            }
+            let zstd = zstd.as_mut()?;
+            let compress = || zstd.compress_using_cdict(&mut block.frame, plain, &self.tables);
+            self.charge.meter.time(calls, compress).ok()
+        })?;
+        let descriptor = *block.frame.get(MAGIC.len())?;
+        if descriptor & 0b11_1111 != SINGLE_SEGMENT {
+            return None;
+        }
+        block.start = MAGIC.len() + 1 + (1 << (descriptor >> 6));
+        let (header, content) = block.frame.get(block.start..)?.split_first_chunk()?;
+        (*header == block_header(content.len(), plain.len())).then_some(block)
+    }
+}
+
+impl Dictionary {
+    /// Appends the string of `plain_bytes` that a block has. If it has none, this appends nothing and returns false.
+    #[inline]
+    pub(super) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
+        let start = out.len();
+        out.reserve(plain_bytes);
+        let expanded = EXPANSION.with_borrow_mut(|ExpansionContext { zstd, calls, frame }| {
+            if zstd.is_none() {
+                *zstd = DCtx::try_create();
+            }
+            let zstd = zstd.as_mut()?;
+            let mut headers = [0; MAGIC.len() + 5 + BLOCK_HEADER_BYTES];
+            headers[..4].copy_from_slice(&MAGIC);
+            headers[4] = DESCRIPTOR;
+            headers[5..9].copy_from_slice(&(plain_bytes as u32).to_le_bytes());
+            headers[9..].copy_from_slice(&block_header(content.len(), plain_bytes));
+            frame.clear();
+            frame.extend_from_slice(&headers);
+            frame.extend_from_slice(content);
+            let mut end = Cursor::new(&mut *out);
+            end.set_position(start as u64);
+            self.charge.meter.time(calls, || zstd.decompress_using_ddict(&mut end, frame, &self.tables)).ok()
+        });
+        if expanded == Some(plain_bytes) {
+            return true;
+        }
+        out.truncate(start);
+        self.report_failure();
+        false
+    }
+
+    #[cold]
+    fn report_failure(&self) {
+        let failures = self.charge.meter.unreadable_values.fetch_add(1, Ordering::Relaxed) + 1;
+        // A damaged dictionary would otherwise cause a line for each read.
+        if failures.is_power_of_two() {
+            tracing::error!(
+                failures,
+                "a compressed value cannot be expanded, so its key is evicted; test this machine's memory, and \
+                 report the error if that is intact"
+            );
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Decides for each string that is written to one database whether to compress it.
+//!
+//! Values that a client has compressed or encrypted do not shrink, and an attempt costs more than the whole write. So after some
+//! failures with similar values, more and more of them are skipped.
+
+use std::sync::Arc;
+
+use super::codec::{BLOCK_HEADER_BYTES, Block, Encoder, PLAIN_BYTES_MAX};
+use super::schedule::Written;
+use super::sweep::SweepCursor;
+use crate::db::NewString;
+use crate::entry::INLINE_KEY_MAX;
+use larder_base::rules::lookup::RuleTable;
+
+/// Shortest string that is compressed. Shorter ones gain too little beside their key and header.
+pub(crate) const PLAIN_BYTES_MIN: usize = 64;
+/// A frame must be shorter than its string by this part of it.
+const GAIN_SHARE: usize = 8;
+/// Failures in a row before values are skipped.
+const FAILURES_TOLERATED: u8 = 8;
+/// Classes of similar values: text or binary, for each power of two of the length.
+const CLASSES: usize = 2 * (PLAIN_BYTES_MAX.ilog2() as usize + 1);
+/// Bytes in the middle of a value that show whether it is binary, and how many of them must not be ASCII.
+const PROBED_BYTES: usize = 32;
+const BINARY_BYTES_MIN: u32 = 8;
+
+/// The decision of a keyspace for all its databases.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Setting {
+    /// Grows with each change.
+    pub(super) version: u64,
+    /// Whether the writes are counted for the schedule. It is true if there is an encoder.
+    pub(super) is_watching: bool,
+    pub(super) encoder: Option<Arc<Encoder>>,
+    /// See [`Mode::Always`](super::Mode::Always).
+    pub(super) takes_all: bool,
+}
+
+/// The recent failures with one class of values.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backoff {
+    failures: u8,
+    /// Values to skip before the next attempt.
+    skips: u8,
+}
+
+/// A string that may be compressed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate<'a> {
+    plain: &'a [u8],
+    is_binary: bool,
+}
+
+impl Candidate<'_> {
+    fn class(self) -> usize {
+        2 * self.plain.len().max(1).ilog2() as usize + usize::from(self.is_binary)
+    }
+}
+
+/// The state of one database in one shard; see the module.
+#[derive(Debug)]
+pub(crate) struct Compressor {
+    /// The shortest candidate; `usize::MAX` if there are none. It is all that a write reads while compression is off.
+    bytes_min: usize,
+    setting: Setting,
+    /// The prefix rules, if one of them has `COMPRESS no`.
+    rules: Option<Arc<RuleTable>>,
+    backoffs: [Backoff; CLASSES],
+    /// The writes that the schedule has not counted yet.
+    pub(super) written: Written,
+    pub(super) sweep: Option<SweepCursor>,
+}
+
+impl Default for Compressor {
+    fn default() -> Self {
+        Self {
+            bytes_min: usize::MAX,
+            setting: Setting::default(),
+            rules: None,
+            backoffs: [Backoff::default(); CLASSES],
+            written: Written::default(),
+            sweep: None,
+        }
+    }
+}
+
+impl Compressor {
+    /// Takes over the keyspace's setting. A new dictionary may succeed where the old one has failed.
+    pub(crate) fn set(&mut self, setting: &Setting) {
+        self.bytes_min = match setting {
+            Setting { is_watching: false, .. } => usize::MAX,
+            Setting { takes_all: true, .. } => 0,
+            _ => PLAIN_BYTES_MIN,
+        };
+        self.setting = setting.clone();
+        self.backoffs = [Backoff::default(); CLASSES];
+    }
+
+    pub(crate) fn set_rules(&mut self, rules: &Arc<RuleTable>) {
+        self.rules = rules.keeps_any_plain().then(|| Arc::clone(rules));
+    }
+
+    /// The current dictionary.
+    #[inline]
+    pub(crate) fn encoder(&self) -> Option<&Encoder> {
+        self.setting.encoder.as_deref()
+    }
+
+    /// Whether a string of this length may be a [candidate](Self::candidate).
+    #[inline(always)]
+    pub(crate) fn concerns(&self, length: usize) -> bool {
+        length >= self.bytes_min
+    }
+
+    /// Returns a string unless it must stay plain. An edited one (`is_raw`) would probably be edited again.
+    #[inline]
+    pub(crate) fn candidate<'a>(&self, key: &[u8], plain: &'a [u8], is_raw: bool) -> Option<Candidate<'a>> {
+        let is_candidate = self.concerns(plain.len()) && self.allows(key, plain.len(), is_raw);
+        is_candidate.then(|| Candidate { plain, is_binary: is_binary(plain) })
+    }
+
+    /// Whether a string would be a candidate if compression were on.
+    pub(super) fn may_sample(&self, key: &[u8], length: usize, is_raw: bool) -> bool {
+        length >= PLAIN_BYTES_MIN && self.allows(key, length, is_raw)
+    }
+
+    #[inline]
+    fn allows(&self, key: &[u8], length: usize, is_raw: bool) -> bool {
+        !is_raw && length <= PLAIN_BYTES_MAX && key.len() <= INLINE_KEY_MAX && !self.is_exempt(key)
+    }
+
+    /// Whether a key has the rule `COMPRESS no`.
+    #[inline]
+    pub(super) fn is_exempt(&self, key: &[u8]) -> bool {
+        self.rules.as_ref().and_then(|rules| rules.find(key)).is_some_and(|rule| rule.options.is_plain)
+    }
+
+    /// Whether a candidate stays plain without an attempt. That uses up one of the skips of its class.
+    #[inline]
+    pub(crate) fn skips(&mut self, candidate: Candidate<'_>) -> bool {
+        let backoff = &mut self.backoffs[candidate.class()];
+        let is_skipped = backoff.skips > 0;
+        backoff.skips -= u8::from(is_skipped);
+        is_skipped || self.setting.encoder.is_none()
+    }
+
+    /// Whether a new string stays plain without an attempt. If so, its write is counted.
+    #[inline(never)]
+    pub(crate) fn leaves_plain(&mut self, key: &[u8], new: NewString<'_>) -> bool {
+        let Some(candidate) = self.candidate(key, new.bytes, new.raw) else { return true };
+        let is_skipped = self.skips(candidate);
+        if is_skipped {
+            self.count(candidate, new.bytes.len());
+        }
+        is_skipped
+    }
+
+    /// Compresses a candidate; `None` if it does not shrink enough.
+    #[inline]
+    pub(crate) fn compress(&mut self, candidate: Candidate<'_>) -> Option<Block> {
+        let block = self.encoder()?.compress(candidate.plain).filter(|block| {
+            let frame_bytes = BLOCK_HEADER_BYTES + block.content().len();
+            is_worthwhile(frame_bytes, candidate.plain.len()) || self.setting.takes_all
+        });
+        let backoff = &mut self.backoffs[candidate.class()];
+        backoff.failures = if block.is_some() { 0 } else { backoff.failures.saturating_add(1) };
+        // The skips grow slowly at first, so that a class with both kinds of values loses few of those that shrink.
+        let excess = u16::from(backoff.failures.saturating_sub(FAILURES_TOLERATED));
+        backoff.skips = u8::try_from(excess * excess / 4).unwrap_or(u8::MAX);
+        block
+    }
+
+    /// Counts the write of a candidate, which takes `stored_bytes`.
+    #[inline]
+    pub(crate) fn count(&mut self, candidate: Candidate<'_>, stored_bytes: usize) {
+        self.written.values += 1;
+        self.written.binary_values += u64::from(candidate.is_binary);
+        self.written.plain_bytes += candidate.plain.len() as u64;
+        self.written.stored_bytes += stored_bytes as u64;
+    }
+}
+
+/// Whether a frame saves enough to pay for its expansions.
+#[inline]
+pub(super) fn is_worthwhile(frame_bytes: usize, plain_bytes: usize) -> bool {
+    frame_bytes <= plain_bytes - plain_bytes / GAIN_SHARE
+}
+
+/// Whether the middle of a value looks like binary data. Half of all random bytes have their highest bit set.
+#[inline]
+fn is_binary(value: &[u8]) -> bool {
+    const HIGHEST_BITS: u64 = 0x8080_8080_8080_8080;
+    let Some(probed) = value[value.len() / 2..].first_chunk::<PROBED_BYTES>() else { return false };
+    let mut bits = 0;
+    for word in probed.as_chunks().0 {
+        bits = bits >> 1 | u64::from_le_bytes(*word) & HIGHEST_BITS;
+    }
+    bits.count_ones() >= BINARY_BYTES_MIN
+}

@@ -1,0 +1,584 @@
+//! The mode and the current dictionary of a keyspace, and the thread that trains.
+//!
+//! Each shard has a copy of the [`Setting`], which it renews under its own lock. The lock of the state comes after those of the
+//! shards, and the turn to train before them.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::codec::{self, Dictionary, Encoder, Meter};
+use super::compressor::Setting;
+use super::frames::{DICTIONARIES_MAX, Totals};
+use super::sample::{Sample, TRAINING_BYTES};
+use super::schedule::{Outcome, Schedule, Written};
+use super::sweep::Sweeper;
+use super::training::{self, VALUES_MIN};
+use super::{CompressionStats, Estimate, Mode, State};
+use crate::keyspace::guard::ShardGuard;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
+use crate::shard::Shard;
+use crate::shard_set::{AtomicShardSet, ShardSet};
+use larder_base::clock::thread_cpu_ns;
+use larder_base::lock::Mutex;
+use larder_base::rng::Rng;
+use larder_base::rules::definition::RuleScope;
+use larder_base::rules::lookup::RuleSet;
+use larder_base::text::human_memory;
+
+/// With less data, a dictionary takes more memory than it saves.
+const USED_BYTES_MIN: u64 = 1 << 20;
+/// The part of the strings' memory that a new dictionary must save, because its sweep takes as long as their writes.
+const GAIN_MIN: f64 = 0.05;
+/// With this gain, a write must sweep only a few times its own size to make room, so even a full cache stops to evict.
+const LARGE_GAIN: f64 = 0.25;
+/// A cache has stopped to evict when this part of its limit is free.
+const FREE_SHARE: i64 = 8;
+/// While a sweep takes the place of eviction, the memory may exceed the limit by this part of it.
+const SWEEP_EXCESS_SHARE: i64 = 32;
+/// A sweep expands the strings with `COMPRESS no` up to twice that excess, so that eviction keeps up with it.
+const EXPANSION_EXCESS_SHARE: i64 = SWEEP_EXCESS_SHARE / 2;
+/// Longest wait of a training for a shard.
+const SAMPLE_LOCK_WAIT: Duration = Duration::from_millis(100);
+/// The contexts of one thread count for each this many shards. That is the default number of shards for a worker.
+const SHARDS_PER_CONTEXT: usize = 8;
+/// Bytes of a dictionary in [`Mode::Always`].
+const TEST_DICTIONARY_BYTES: usize = 1024;
+
+/// The compression of a keyspace; see the module.
+#[derive(Debug, Default)]
+pub(crate) struct Compression {
+    /// That of the state's setting.
+    version: AtomicU64,
+    /// The shards whose sweep has work. A shard enters and leaves only under its lock.
+    sweeping: AtomicShardSet,
+    /// Whether the cache has become full, and has not had much free memory since. Writers then wait for no training
+    /// and no sweep.
+    is_evicting: AtomicBool,
+    /// Whether the thread "larder-train" runs.
+    has_trainer: AtomicBool,
+    /// Held during a training.
+    turn: Mutex<()>,
+    meter: Arc<Meter>,
+    /// The part of the keyspace's used memory that the dictionaries have.
+    published_bytes: AtomicU64,
+    state: Mutex<SharedState>,
+}
+
+#[derive(Debug, Default)]
+struct SharedState {
+    mode: Mode,
+    setting: Setting,
+    schedule: Schedule,
+    /// The dictionaries by their numbers.
+    dictionaries: [Weak<Dictionary>; DICTIONARIES_MAX],
+    /// Grows when a sample that is being drawn may have values which must not get into a dictionary.
+    epoch: u64,
+    /// The current dictionary may have such values, so the next one replaces it whatever its gain.
+    is_tainted: bool,
+    /// The scopes of all rules and whether they have `COMPRESS no`; empty if none has.
+    rules: Vec<(RuleScope, bool)>,
+    /// The frames of all shards.
+    totals: Totals,
+    trainings: u64,
+    failed_trainings: u64,
+    /// Unix time of the last tick.
+    now_ms: u64,
+}
+
+impl SharedState {
+    fn count_failure(&mut self, reason: &dyn std::fmt::Display) {
+        self.failed_trainings += 1;
+        let effect = if self.setting.encoder.is_some() { "keep their dictionary" } else { "stay plain" };
+        warn!("cannot train a dictionary for compression: {reason}; values {effect} until a later attempt");
+    }
+}
+
+/// The part of a shard in the compression of its keyspace.
+#[derive(Debug, Default)]
+pub(crate) struct ShardCompression {
+    pub(crate) setting: Setting,
+    /// The frames that the keyspace's totals contain.
+    published: Totals,
+}
+
+/// A trained dictionary, and its predicted effect.
+struct Trained {
+    content: Vec<u8>,
+    /// The part of the strings' memory that it saves.
+    gain: f64,
+    saved_bytes: f64,
+    /// The memory of the threads' contexts, and that of the dictionary with them.
+    context_bytes: usize,
+    bytes: u64,
+}
+
+/// Marks the end of the thread that trains, also after a panic.
+struct TrainerGuard(Arc<Keyspace>);
+
+impl Drop for TrainerGuard {
+    fn drop(&mut self) {
+        self.0.compression.has_trainer.store(false, Ordering::Release);
+    }
+}
+
+impl Compression {
+    /// The memory of the dictionaries that counts as used.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.published_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a sweep has work.
+    #[inline]
+    pub(crate) fn is_sweeping(&self) -> bool {
+        !self.sweeping.load().is_empty()
+    }
+
+    /// Whether writes must sweep in place of an eviction.
+    #[inline]
+    pub(crate) fn spares_keys(&self) -> bool {
+        !self.is_evicting.load(Ordering::Relaxed) && self.is_sweeping()
+    }
+
+    /// Changes when a dictionary comes or goes, and again at the end of its sweep. The sizes of entries change in between.
+    pub(crate) fn generation(&self) -> u64 {
+        2 * self.version.load(Ordering::Relaxed) + u64::from(self.is_sweeping())
+    }
+
+    fn change_setting(&self, state: &mut SharedState, is_watching: bool, encoder: Option<Arc<Encoder>>) {
+        let version = state.setting.version + 1;
+        state.setting = Setting { version, is_watching, encoder, takes_all: state.mode == Mode::Always };
+        self.version.store(version, Ordering::Release);
+    }
+
+    /// Returns to the state before the first training.
+    fn reset(&self, state: &mut SharedState) {
+        state.epoch += 1;
+        state.is_tainted = false;
+        state.schedule = Schedule::default();
+        if state.setting.is_watching {
+            self.change_setting(state, false, None);
+        }
+    }
+
+    /// Makes a dictionary the current one. Returns false if it cannot be loaded, or if all numbers are in use.
+    fn adopt(&self, state: &mut SharedState, content: &[u8], context_bytes: usize) -> bool {
+        let free = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0);
+        let Some(number) = free else { return false };
+        let Some(encoder) = Encoder::new(content, number as u8, &self.meter, context_bytes) else {
+            return false;
+        };
+        state.dictionaries[number] = Arc::downgrade(&encoder.dictionary);
+        state.is_tainted = false;
+        self.change_setting(state, true, Some(Arc::new(encoder)));
+        true
+    }
+
+    /// Follows a change of the rules, which the databases have already. Keys with a new `COMPRESS no` may be in the dictionary.
+    pub(crate) fn follow_rules(&self, rules: &RuleSet) {
+        let mut scopes: Vec<_> =
+            rules.all().iter().map(|rule| (rule.scope.clone(), rule.options.is_plain)).collect();
+        // Only a rule below one with `COMPRESS no` takes keys away from it.
+        let exempt: Vec<_> = scopes.iter().filter(|(_, is_plain)| *is_plain).cloned().collect();
+        scopes.retain(|(scope, _)| exempt.iter().any(|(outer, _)| scope.prefix.starts_with(&outer.prefix)));
+        let mut state = self.state.lock();
+        if state.rules != scopes {
+            state.rules = scopes;
+            state.epoch += 1;
+            state.is_tainted = state.setting.encoder.is_some();
+            state.schedule = Schedule::default();
+        }
+    }
+}
+
+impl Keyspace {
+    /// Changes the mode. The caller must hold no lock.
+    pub fn set_compression(&self, mode: Mode) {
+        let mut state = self.compression.state.lock();
+        let is_continued = |mode| matches!(mode, Mode::Auto | Mode::Yes);
+        let before = std::mem::replace(&mut state.mode, mode);
+        if before == mode || is_continued(before) && is_continued(mode) {
+            return;
+        }
+        self.compression.reset(&mut state);
+        drop(state);
+        if mode == Mode::Always {
+            self.change_test_dictionary();
+        } else {
+            self.visit_all_shards();
+        }
+    }
+
+    /// Drops the dictionaries at a flush of all keys, because they are made of pieces of these. Those of copies that stay
+    /// are dropped by the next sweep. The caller holds the locks of all shards, and calls [`Self::update_shard`] for each.
+    pub fn forget_dictionaries(&self) {
+        let mut state = self.compression.state.lock();
+        if state.mode != Mode::Always {
+            self.compression.reset(&mut state);
+        }
+    }
+
+    /// Starts a training in the background if one is due. Call it from one thread, a few times per second, with no lock held.
+    pub fn tick_compression(self: &Arc<Self>, now_ms: u64) {
+        let compression = &self.compression;
+        self.publish_dictionary_bytes();
+        if self.excess_bytes() < -(self.limit_bytes().cast_signed() / FREE_SHARE) {
+            compression.is_evicting.store(false, Ordering::Relaxed);
+        }
+        let mut state = compression.state.lock();
+        state.now_ms = now_ms;
+        let is_test = state.mode == Mode::Always;
+        let is_due = self.may_train(&state) && state.schedule.is_due(self.counted_bytes(), now_ms);
+        drop(state);
+        if is_test {
+            self.change_test_dictionary();
+        } else if is_due || self.needs_training(0) {
+            self.start_training();
+        }
+    }
+
+    /// Whether a write of `wanted_bytes` must be retried later, because it would evict keys that a new dictionary
+    /// may save. This starts the training. The caller must hold no lock.
+    #[inline]
+    pub fn awaits_training(self: &Arc<Self>, wanted_bytes: usize) -> bool {
+        self.needs_training(wanted_bytes) && self.start_training()
+    }
+
+    /// As [`Self::awaits_training`], for a thread that may wait: it trains itself.
+    #[inline]
+    pub(crate) fn train_if_needed(&self, wanted_bytes: usize) {
+        if self.needs_training(wanted_bytes) {
+            let _turn = self.compression.turn.lock();
+            // Another thread may have trained while this one waited.
+            if self.needs_training(wanted_bytes) {
+                self.train();
+            }
+        }
+    }
+
+    /// Whether a training should come before the first eviction, which `wanted_bytes` more would cause.
+    #[inline]
+    pub(crate) fn needs_training(&self, wanted_bytes: usize) -> bool {
+        !self.compression.is_evicting.load(Ordering::Relaxed) && self.is_full_without_dictionary(wanted_bytes)
+    }
+
+    #[inline(never)]
+    fn is_full_without_dictionary(&self, wanted_bytes: usize) -> bool {
+        let compression = &self.compression;
+        if self.excess_bytes().saturating_add_unsigned(wanted_bytes as u64) <= 0 || compression.is_sweeping()
+        {
+            return false;
+        }
+        // The cache may have filled since the last maintenance of its shards.
+        if !compression.has_trainer.load(Ordering::Acquire) && compression.state.lock().setting.is_watching {
+            self.visit_all_shards();
+        }
+        let state = compression.state.lock();
+        let is_needed = self.may_train(&state) && state.schedule.is_needed(self.counted_bytes());
+        // A sweep may have begun since the first check.
+        compression.is_evicting.store(!is_needed && !compression.is_sweeping(), Ordering::Relaxed);
+        is_needed
+    }
+
+    /// Whether the mode allows a training with the present amount of data.
+    fn may_train(&self, state: &SharedState) -> bool {
+        let used_bytes = self.counted_bytes();
+        let is_half_full = self.limit_bytes() != 0 && used_bytes >= self.limit_bytes() / 2;
+        match state.mode {
+            Mode::No | Mode::Always => false,
+            _ if state.is_tainted => true,
+            Mode::Auto => used_bytes >= USED_BYTES_MIN && (is_half_full || state.setting.encoder.is_some()),
+            Mode::Yes => used_bytes >= USED_BYTES_MIN,
+        }
+    }
+
+    /// Starts the thread that trains, unless it runs. Returns false if it cannot start.
+    fn start_training(self: &Arc<Self>) -> bool {
+        if self.compression.has_trainer.swap(true, Ordering::AcqRel) {
+            return true;
+        }
+        let guard = TrainerGuard(Arc::clone(self));
+        let trainings = self.compression.state.lock().trainings;
+        let spawned = std::thread::Builder::new().name("larder-train".into()).spawn(move || {
+            let keyspace = &guard.0;
+            let _turn = keyspace.compression.turn.lock();
+            // The thread of an import may have trained in between.
+            if keyspace.compression.state.lock().trainings == trainings {
+                keyspace.train();
+            }
+        });
+        if let Err(error) = &spawned {
+            let state = &mut *self.compression.state.lock();
+            state.count_failure(error);
+            state.schedule.finish(Outcome::Rejected, state.now_ms);
+        }
+        spawned.is_ok()
+    }
+
+    /// Trains a dictionary, and adopts it if it is better. The caller must have the turn, and no other lock.
+    fn train(&self) {
+        let compression = &self.compression;
+        let state = compression.state.lock();
+        // The mode may have changed since the thread was started.
+        if !self.may_train(&state) {
+            return;
+        }
+        let epoch = state.epoch;
+        let present = state.setting.encoder.clone();
+        let seed = state.trainings;
+        drop(state);
+        let began_ns = thread_cpu_ns();
+        let trained = self.try_dictionary(present.as_deref(), seed);
+        compression.meter.cpu_ns.fetch_add(thread_cpu_ns() - began_ns, Ordering::Relaxed);
+        drop(present);
+
+        let mut state = compression.state.lock();
+        state.trainings += 1;
+        if state.epoch != epoch {
+            return;
+        }
+        let is_first = state.setting.encoder.is_none();
+        let mut outcome = Outcome::Rejected;
+        match &trained {
+            Ok(Some(trained)) => {
+                let added_bytes = if is_first { trained.bytes as f64 } else { 0.0 };
+                let shrinks = trained.gain >= GAIN_MIN;
+                if shrinks {
+                    // Unless the dictionary is adopted, it saves less than its own memory.
+                    outcome = Outcome::TooFewStrings;
+                }
+                if (shrinks && trained.saved_bytes > added_bytes || state.is_tainted)
+                    && compression.adopt(&mut state, &trained.content, trained.context_bytes)
+                {
+                    outcome = Outcome::Adopted;
+                    if trained.gain >= LARGE_GAIN {
+                        compression.is_evicting.store(false, Ordering::Relaxed);
+                    }
+                }
+            }
+            Ok(None) => outcome = Outcome::TooFewStrings,
+            Err(reason) => state.count_failure(reason),
+        }
+        // All strings may have become exempt. The sweep then needs a dictionary with nothing of them.
+        if state.is_tainted && !compression.adopt(&mut state, &[], 0) {
+            compression.reset(&mut state);
+        }
+        if !state.setting.is_watching {
+            compression.change_setting(&mut state, true, None);
+        }
+        // Writers wait as long as the schedule needs a training, so the sweep must have begun before it changes.
+        drop(state);
+        self.visit_all_shards();
+        self.publish_dictionary_bytes();
+        let mut state = compression.state.lock();
+        if state.epoch == epoch {
+            let now_ms = state.now_ms;
+            state.schedule.finish(outcome, now_ms);
+        }
+        drop(state);
+        if let Ok(Some(trained)) = trained {
+            log_result(&trained, is_first, outcome == Outcome::Adopted, seed == 0);
+        }
+    }
+
+    /// Trains on a sample, and tests the result against the `present` dictionary. `None` if there are too few strings.
+    fn try_dictionary(&self, present: Option<&Encoder>, seed: u64) -> Result<Option<Trained>, &'static str> {
+        let sample = Sample::draw(self, TRAINING_BYTES, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed));
+        if sample.training.len() < VALUES_MIN {
+            return Ok(None);
+        }
+        let content = training::train(&sample.training)?;
+        let encoder =
+            Encoder::new(&content, 0, &Arc::default(), 0).ok_or("the dictionary cannot be loaded")?;
+        let gain = sample.gain(present, &encoder);
+        // This thread has just compressed a sample, so its contexts are about as large as those of a worker.
+        let context_bytes =
+            codec::context_bytes() * self.shard_map().hash_shards().div_ceil(SHARDS_PER_CONTEXT);
+        let bytes = encoder.bytes() + context_bytes as u64;
+        Ok(Some(Trained { content, gain, saved_bytes: gain * sample.string_bytes(), context_bytes, bytes }))
+    }
+
+    /// Predicts the effect of a new dictionary from a sample, whatever the mode. It changes nothing, and takes about 0.2 s.
+    /// `None` if there are too few strings. The caller must hold no lock.
+    pub fn estimate_compression(&self) -> Option<Estimate> {
+        let present = self.compression.state.lock().setting.encoder.clone();
+        let trained = self.try_dictionary(present.as_deref(), 0).ok()??;
+        let used_bytes = self.counted_bytes();
+        // The draws are random, so the estimate of the strings may exceed all memory.
+        let saved_bytes = trained.saved_bytes.min(trained.gain * used_bytes as f64) as u64;
+        Some(Estimate { used_bytes, saved_bytes: saved_bytes.saturating_sub(trained.bytes) })
+    }
+
+    /// Makes a dictionary of some strings as they are, which takes no time.
+    pub(crate) fn change_test_dictionary(&self) {
+        let seed = self.compression.version.load(Ordering::Relaxed);
+        let sample = Sample::draw(self, TEST_DICTIONARY_BYTES, BACKGROUND_LOCK_WAIT, &mut Rng::seeded(seed));
+        let strings = sample.training.bytes();
+        // The first bytes differ from the magic number of a trained dictionary.
+        let content = [&[0; 8], &strings[..strings.len().min(TEST_DICTIONARY_BYTES)]].concat();
+        self.compression.adopt(&mut self.compression.state.lock(), &content, 0);
+        self.visit_all_shards();
+    }
+
+    /// Brings all shards up to date, except those that a long command holds. These follow with their next maintenance.
+    fn visit_all_shards(&self) {
+        for number in 0..self.shards() {
+            if let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) {
+                self.update_shard(number, &mut shard);
+            }
+        }
+    }
+
+    /// Gives a locked shard the present setting of compression, and takes its statistics.
+    pub fn update_shard(&self, number: usize, shard: &mut Shard) {
+        let compression = &self.compression;
+        let mut totals = Totals::default();
+        let mut written = Written::default();
+        for db in shard.dbs_mut() {
+            totals.add(db.table.frames.totals);
+            written = written + std::mem::take(&mut db.compressor.written);
+        }
+        let is_outdated = shard.compression.setting.version != compression.version.load(Ordering::Acquire);
+        if !is_outdated && written.values == 0 && totals == shard.compression.published {
+            return;
+        }
+        let mut state = compression.state.lock();
+        state.totals.add(totals);
+        state.totals.subtract(std::mem::replace(&mut shard.compression.published, totals));
+        if !is_outdated {
+            // A shard has only a part of the writes, but that is a random sample of them.
+            state.schedule.add(written, self.counted_bytes());
+            return;
+        }
+        let setting = state.setting.clone();
+        drop(state);
+        for db in shard.dbs_mut() {
+            db.compressor.set(&setting);
+            if setting.encoder.is_some() {
+                Sweeper::new(db).restart();
+            }
+        }
+        if setting.encoder.is_some() {
+            compression.sweeping.insert(number);
+        }
+        shard.compression.setting = setting;
+    }
+
+    /// The part of a shard's maintenance: follows the setting, and runs a slice of the sweep. Returns whether work remains.
+    pub(crate) fn sweep_slice(&self, shard: &mut ShardGuard<'_>) -> bool {
+        let number = shard.number();
+        self.update_shard(number, shard);
+        let tolerated_bytes =
+            if self.evicts() { self.limit_bytes().cast_signed() / EXPANSION_EXCESS_SHARE } else { 0 };
+        let may_grow = self.excess_bytes() < tolerated_bytes;
+        let has_work = shard.dbs_mut().any(|db| Sweeper::new(db).slice(may_grow));
+        let sweeping = &self.compression.sweeping;
+        if !has_work && sweeping.contains(number) {
+            sweeping.take(ShardSet::of(number));
+            // This publishes the last slice, and starts again if a dictionary has come in between.
+            self.update_shard(number, shard);
+        }
+        has_work || sweeping.contains(number)
+    }
+
+    /// Sweeps in place of an eviction, for at most `slices`, until `excess_bytes` is no longer positive. That includes the
+    /// `wanted_bytes` of a write. Returns whether the write may go on without an eviction.
+    #[inline(never)]
+    pub(crate) fn sweep_for<'a>(
+        &'a self,
+        own: usize,
+        slices: usize,
+        wanted_bytes: i64,
+        excess_bytes: &dyn Fn() -> i64,
+        lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
+    ) -> bool {
+        let mut busy = ShardSet::EMPTY;
+        for _ in 0..slices {
+            // The sweep does not keep up with the writes, or an operator has lowered the limit.
+            if excess_bytes() - wanted_bytes > self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE {
+                return false;
+            }
+            let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
+                return false;
+            };
+            let Some(mut shard) = lock(number) else {
+                busy.insert(number);
+                continue;
+            };
+            shard.exact = true;
+            // A block with some strings that do not shrink becomes free only if these move.
+            if self.is_fragmented() {
+                shard.defrag_if_sparse();
+            }
+            self.sweep_slice(&mut shard);
+            drop(shard);
+            if excess_bytes() <= 0 {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Whether a read may make strings plain, which adds `bytes` of memory. That must never cause a write to be refused.
+    pub fn has_room_to_expand(&self, bytes: usize) -> bool {
+        let limit_bytes = self.limit_bytes().cast_signed();
+        let tolerated_bytes =
+            if self.evicts_any_key() { limit_bytes / SWEEP_EXCESS_SHARE } else { -limit_bytes / FREE_SHARE };
+        self.excess_bytes().saturating_add_unsigned(bytes as u64) < tolerated_bytes
+    }
+
+    fn publish_dictionary_bytes(&self) {
+        let bytes = self.compression.meter.dictionary_bytes.load(Ordering::Relaxed);
+        let before = self.compression.published_bytes.swap(bytes, Ordering::Relaxed);
+        if bytes != before {
+            self.add_used_bytes(bytes.cast_signed() - before.cast_signed());
+        }
+    }
+
+    /// The statistics as of the last maintenance of each shard. It takes no shard's lock.
+    pub fn compression_stats(&self) -> CompressionStats {
+        let compression = &self.compression;
+        let shared = compression.state.lock();
+        let state = match shared.mode {
+            Mode::No => State::Off,
+            _ if compression.turn.is_locked() => State::Training,
+            _ if shared.setting.encoder.is_none() => State::Waiting,
+            _ if compression.is_sweeping() => State::Sweeping,
+            _ => State::On,
+        };
+        let dictionaries = shared.dictionaries.iter().filter(|dictionary| dictionary.strong_count() > 0);
+        CompressionStats {
+            state,
+            values: shared.totals.values,
+            plain_bytes: shared.totals.plain_bytes,
+            stored_bytes: shared.totals.stored_bytes,
+            dictionaries: dictionaries.count() as u64,
+            dictionary_bytes: compression.meter.dictionary_bytes.load(Ordering::Relaxed),
+            trainings: shared.trainings,
+            failed_trainings: shared.failed_trainings,
+            cpu_ns: compression.meter.cpu_ns.load(Ordering::Relaxed),
+            unreadable_values: compression.meter.unreadable_values.load(Ordering::Relaxed),
+        }
+    }
+
+    /// The memory that the keys would take without compression. A snapshot has about this size.
+    pub fn plain_bytes(&self) -> u64 {
+        self.used_bytes() + self.compression_stats().saved_bytes()
+    }
+}
+
+/// Logs a training. One that changes nothing is routine, unless it is the first of the process.
+fn log_result(trained: &Trained, is_first_dictionary: bool, is_adopted: bool, is_first_training: bool) {
+    let percent = (trained.gain * 100.0).max(0.0).round();
+    let saved = human_memory(trained.saved_bytes as u64);
+    match (is_adopted, is_first_dictionary) {
+        (true, true) => info!("compression begins: strings shrink by {percent} %, which frees about {saved}"),
+        (true, false) => info!("compression has a new dictionary: strings shrink by a further {percent} %"),
+        (false, true) if is_first_training => {
+            info!("values stay plain: compression would save only {percent} % of the strings, about {saved}");
+        }
+        (false, _) => {}
+    }
+}

@@ -1,0 +1,199 @@
+//! The payload of a compressed entry, and the frames of one database in one shard.
+//!
+//! ```text
+//! 0–2  little-endian: length of the string (17 bits) · number of the dictionary (3 bits) · whether the frame is an object (1 bit)
+//! 3–   the content of the frame's block, or the number of the object that has it
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::codec::{BLOCK_HEADER_BYTES, Dictionary, PLAIN_BYTES_MAX};
+use crate::attributes::ATTRIBUTES_BYTES_MAX;
+use crate::entry::{HEADER_BYTES, INLINE_KEY_MAX};
+use crate::memory::arena::CELL_BYTES_MAX;
+use crate::memory::object::ObjectTable;
+use crate::value::Value;
+
+const LENGTH_BITS: u32 = 17;
+const DICTIONARY_BITS: u32 = 3;
+const IS_OBJECT: u32 = 1 << (LENGTH_BITS + DICTIONARY_BITS);
+/// Dictionaries that a keyspace has at the same time.
+pub(super) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
+/// Longest content in the entry itself. It fits into a cell with any key, expiration and attributes.
+pub(crate) const INLINE_CONTENT_MAX: usize =
+    CELL_BYTES_MAX - HEADER_BYTES - INLINE_KEY_MAX - ATTRIBUTES_BYTES_MAX - 2 * size_of::<u64>();
+
+const _: () = assert!(PLAIN_BYTES_MAX < 1 << LENGTH_BITS);
+
+/// The first bytes of a payload.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Head {
+    pub(crate) plain_bytes: usize,
+    pub(crate) dictionary: u8,
+    pub(crate) is_object: bool,
+}
+
+impl Head {
+    pub(crate) fn encode(self) -> [u8; BLOCK_HEADER_BYTES] {
+        let object = if self.is_object { IS_OBJECT } else { 0 };
+        let bits = self.plain_bytes as u32 | u32::from(self.dictionary) << LENGTH_BITS | object;
+        let [head @ .., _] = bits.to_le_bytes();
+        head
+    }
+
+    /// Returns the head of a payload, and the rest.
+    #[inline]
+    fn decode(payload: &[u8]) -> (Self, &[u8]) {
+        let (&[low, middle, high], rest) = payload.split_first_chunk().expect("a payload has a head");
+        let bits = u32::from_le_bytes([low, middle, high, 0]);
+        let head = Self {
+            plain_bytes: (bits % (1 << LENGTH_BITS)) as usize,
+            dictionary: (bits >> LENGTH_BITS) as u8 % DICTIONARIES_MAX as u8,
+            is_object: bits & IS_OBJECT != 0,
+        };
+        (head, rest)
+    }
+}
+
+/// The number of the object that has the content of a payload's frame, if it is so long.
+#[inline]
+pub(crate) fn object_number(payload: &[u8]) -> Option<u32> {
+    let (head, rest) = Head::decode(payload);
+    if head.is_object { rest.first_chunk().copied().map(u32::from_le_bytes) } else { None }
+}
+
+/// A compressed string in the store.
+#[derive(Clone, Copy, Debug)]
+pub struct Frame<'a> {
+    content: &'a [u8],
+    frames: &'a Frames,
+    plain_bytes: u32,
+    dictionary: u8,
+}
+
+impl Frame<'_> {
+    /// The length of the string.
+    #[inline]
+    pub fn plain_bytes(self) -> usize {
+        self.plain_bytes as usize
+    }
+
+    /// Appends the string. If the frame is damaged, this appends nothing and returns false. The caller then treats the key
+    /// as missing, and maintenance evicts it.
+    #[inline(never)]
+    pub fn expand_into(self, out: &mut Vec<u8>) -> bool {
+        let dictionary = self.frames.dictionaries[usize::from(self.dictionary)].as_ref();
+        let dictionary = dictionary.expect("a database keeps the dictionary of each frame");
+        let is_intact = dictionary.expand(self.content, self.plain_bytes(), out);
+        if !is_intact {
+            self.frames.has_unreadable.store(true, Ordering::Relaxed);
+        }
+        is_intact
+    }
+
+    /// The part of the database's frames that this one is.
+    #[inline]
+    pub(crate) fn share(self) -> Share {
+        let totals = Totals {
+            values: 1,
+            plain_bytes: u64::from(self.plain_bytes),
+            stored_bytes: (BLOCK_HEADER_BYTES + self.content.len()) as u64,
+        };
+        Share { dictionary: self.dictionary, totals }
+    }
+}
+
+/// Sums over frames.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) values: u64,
+    pub(crate) plain_bytes: u64,
+    pub(crate) stored_bytes: u64,
+}
+
+impl Totals {
+    #[inline]
+    pub(super) fn add(&mut self, other: Self) {
+        self.values += other.values;
+        self.plain_bytes += other.plain_bytes;
+        self.stored_bytes += other.stored_bytes;
+    }
+
+    #[inline]
+    pub(super) fn subtract(&mut self, other: Self) {
+        self.values -= other.values;
+        self.plain_bytes -= other.plain_bytes;
+        self.stored_bytes -= other.stored_bytes;
+    }
+}
+
+/// All that [`Frames`] counts of one frame.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Share {
+    pub(crate) dictionary: u8,
+    pub(crate) totals: Totals,
+}
+
+/// The frames of one database in one shard. It holds each dictionary as long as one of them needs it.
+#[derive(Debug, Default)]
+pub(crate) struct Frames {
+    dictionaries: [Option<Arc<Dictionary>>; DICTIONARIES_MAX],
+    counts: [usize; DICTIONARIES_MAX],
+    pub(super) totals: Totals,
+    /// A reader has found a damaged frame. Readers may share the lock, so they cannot remove it.
+    pub(super) has_unreadable: AtomicBool,
+}
+
+impl Frames {
+    /// The frame of a compressed entry's payload.
+    #[inline]
+    pub(crate) fn get<'a>(&'a self, payload: &'a [u8], objects: &'a ObjectTable) -> Frame<'a> {
+        let (head, rest) = Head::decode(payload);
+        let content = match object_number(payload).map(|number| &objects.existing(number).value) {
+            Some(Value::Str(content)) => content,
+            _ => rest,
+        };
+        Frame { content, frames: self, plain_bytes: head.plain_bytes as u32, dictionary: head.dictionary }
+    }
+
+    /// The memory that the strings would take in addition if they were plain.
+    pub(crate) fn saved_bytes(&self) -> usize {
+        self.totals.plain_bytes.saturating_sub(self.totals.stored_bytes) as usize
+    }
+
+    /// Counts a new frame.
+    #[inline]
+    pub(crate) fn add(&mut self, dictionary: &Arc<Dictionary>, totals: Totals) -> Share {
+        let number = usize::from(dictionary.number);
+        let held = self.dictionaries[number].get_or_insert_with(|| Arc::clone(dictionary));
+        debug_assert!(Arc::ptr_eq(held, dictionary), "two dictionaries have the same number");
+        self.counts[number] += 1;
+        self.totals.add(totals);
+        Share { dictionary: dictionary.number, totals }
+    }
+
+    /// Counts a removed frame.
+    #[inline]
+    pub(crate) fn remove(&mut self, share: Share) {
+        let number = usize::from(share.dictionary);
+        self.counts[number] -= 1;
+        if self.counts[number] == 0 {
+            self.dictionaries[number] = None;
+        }
+        self.totals.subtract(share.totals);
+    }
+
+    /// Recounts everything; for tests.
+    #[cfg(test)]
+    pub(crate) fn validate<'a>(&self, frames: impl Iterator<Item = Frame<'a>>) {
+        let mut counts = [0; DICTIONARIES_MAX];
+        let mut totals = Totals::default();
+        for frame in frames {
+            counts[usize::from(frame.dictionary)] += 1;
+            totals.add(frame.share().totals);
+        }
+        assert_eq!((counts, totals), (self.counts, self.totals));
+        assert_eq!(counts.map(|count| count > 0), self.dictionaries.each_ref().map(Option::is_some));
+    }
+}

@@ -1,0 +1,136 @@
+//! Draws a sample of strings from the store, and predicts from it what a dictionary would save.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use super::codec::{BLOCK_HEADER_BYTES, Encoder};
+use super::compressor::is_worthwhile;
+use super::training::Values;
+use crate::db::Db;
+use crate::entry;
+use crate::keyspace::Keyspace;
+use larder_base::rng::Rng;
+
+/// Bytes of the values to train on. A quarter of this loses up to 3 %.
+pub(super) const TRAINING_BYTES: usize = 1 << 20;
+/// Longest part of one value in the sample. A dictionary helps most at the start of a value.
+const VALUE_BYTES_MAX: usize = 16 * 1024;
+/// One value in this many is kept from the training, to test its result.
+const TESTED_PERIOD: usize = 5;
+/// Entries that are drawn under one hold of a lock, unless they have this many bytes before.
+const DRAWS_PER_STEP: usize = 16;
+const BYTES_PER_STEP: usize = 16 * 1024;
+/// Steps after which the sample ends, because the store has few strings.
+const STEPS_MAX: usize = 4096;
+
+/// Strings of different keys, which were drawn at random.
+#[derive(Debug, Default)]
+pub(super) struct Sample {
+    pub(super) training: Values,
+    tested: Values,
+    /// The whole length of each tested value.
+    tested_lengths: Vec<usize>,
+    /// The database and the hash of each key. A value that came up four times would look like a common one.
+    keys: HashSet<(usize, u64)>,
+    /// Entries of the store, and the number of draws from them.
+    entries: u64,
+    draws: u64,
+    /// Stored bytes of the drawn strings that may be compressed.
+    drawn_bytes: u64,
+}
+
+/// One database of one shard.
+struct Part {
+    shard: usize,
+    db: usize,
+    entries: u64,
+}
+
+impl Sample {
+    /// Draws about `training_bytes` to train on, and a quarter of that to test. Skips shards that stay locked for
+    /// `wait`. The caller must hold no lock.
+    pub(super) fn draw(keyspace: &Keyspace, training_bytes: usize, wait: Duration, rng: &mut Rng) -> Self {
+        let mut parts = Vec::new();
+        for shard in 0..keyspace.shards() {
+            let Some(guard) = keyspace.try_lock_for(shard, wait) else { continue };
+            for (number, db) in guard.dbs() {
+                parts.push(Part { shard, db: number, entries: db.table.index.entries() as u64 });
+            }
+        }
+        let mut sample = Self {
+            training: Values::with_capacity(training_bytes + BYTES_PER_STEP + VALUE_BYTES_MAX),
+            entries: parts.iter().map(|part| part.entries).sum(),
+            ..Self::default()
+        };
+        for _ in 0..STEPS_MAX.min(sample.entries as usize) {
+            if parts.is_empty() || sample.training.bytes().len() >= training_bytes {
+                break;
+            }
+            let at = rng.weighted_index(parts.iter().map(|part| part.entries));
+            let Some(guard) = keyspace.try_lock_for(parts[at].shard, wait) else {
+                parts.swap_remove(at);
+                continue;
+            };
+            if let Some(db) = guard.existing_db(parts[at].db) {
+                sample.draw_step(db, parts[at].db, rng);
+            }
+        }
+        sample
+    }
+
+    fn draw_step(&mut self, db: &Db, number: usize, rng: &mut Rng) {
+        let table = &db.table;
+        let mut bytes = 0;
+        for _ in 0..DRAWS_PER_STEP {
+            let Some(handle) = table.arena.sample(rng) else { continue };
+            self.draws += 1;
+            let is_raw = entry::is_raw(table.arena.cell(handle));
+            let Some(string) = table.string(handle) else { continue };
+            if !db.compressor.may_sample(table.key(handle), string.len(), is_raw) {
+                continue;
+            }
+            self.drawn_bytes += string.stored_bytes() as u64;
+            if self.keys.insert((number, table.key_hash(handle).hash))
+                && let Some(plain) = string.plain()
+            {
+                self.add(&plain);
+                bytes += plain.len();
+                if bytes >= BYTES_PER_STEP {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, value: &[u8]) {
+        let start = &value[..value.len().min(VALUE_BYTES_MAX)];
+        if self.keys.len().is_multiple_of(TESTED_PERIOD) {
+            self.tested.push(start);
+            self.tested_lengths.push(value.len());
+        } else {
+            self.training.push(start);
+        }
+    }
+
+    /// The estimated bytes of all strings in the store that may be compressed, as they are stored now.
+    pub(super) fn string_bytes(&self) -> f64 {
+        self.drawn_bytes as f64 * self.entries as f64 / self.draws.max(1) as f64
+    }
+
+    /// The part of [`Self::string_bytes`] that `new` would save, if it replaced `present`. It is negative for a loss.
+    pub(super) fn gain(&self, present: Option<&Encoder>, new: &Encoder) -> f64 {
+        1.0 - self.tested_bytes(Some(new)) / self.tested_bytes(present).max(1.0)
+    }
+
+    /// The bytes that the tested values would take with a dictionary, or without one.
+    fn tested_bytes(&self, encoder: Option<&Encoder>) -> f64 {
+        let mut sum = 0.0;
+        for (start, &length) in self.tested.iter().zip(&self.tested_lengths) {
+            let block = encoder.and_then(|encoder| encoder.compress(start));
+            let frame_bytes = block.map(|block| BLOCK_HEADER_BYTES + block.content().len());
+            let bytes = frame_bytes.filter(|&bytes| is_worthwhile(bytes, start.len())).unwrap_or(start.len());
+            sum += bytes as f64 * length as f64 / start.len() as f64;
+        }
+        sum
+    }
+}

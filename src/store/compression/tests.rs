@@ -1,0 +1,218 @@
+//! Tests of compression within one keyspace. The model of the store and the random tests of transfers compress, too.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::codec::{Encoder, PLAIN_BYTES_MAX};
+use super::sample::{Sample, TRAINING_BYTES};
+use super::training::train;
+use super::{Mode, State};
+use crate::db::ExpiryUpdate;
+use crate::eviction::policy::Policy;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Backlog, Keyspace};
+use crate::transfer::tests::{START_MS, keyspace, set};
+use larder_base::rng::Rng;
+use larder_base::rules::definition::parse_lines;
+use larder_base::rules::lookup::{Rule, RuleSet};
+
+const LIMIT_BYTES: u64 = 4 << 20;
+
+fn token(number: u64) -> String {
+    let mut rng = Rng::seeded(number);
+    format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64())
+}
+
+/// A value of 300 bytes, of which only the token is unique.
+fn session(number: u64) -> Vec<u8> {
+    let text = format!(
+        r#"{{"user":{number},"token":"{}","browser":"Mozilla/5.0 (X11; Linux x86_64; rv:{}.0) Gecko/20100101 Firefox",
+        "settings":{{"language":"en","theme":"dark","newsletter":{},"time_zone":"Europe/Berlin"}},"cart":[],"roles":["customer"]}}"#,
+        token(number),
+        100 + number % 30,
+        number.is_multiple_of(3)
+    );
+    text.into_bytes()
+}
+
+fn random_bytes(seed: u64, length: usize) -> Vec<u8> {
+    let mut rng = Rng::seeded(seed);
+    (0..length).map(|_| rng.next_u64() as u8).collect()
+}
+
+fn cache(policy: Policy) -> Keyspace {
+    let keyspace = keyspace(1, policy, 1);
+    keyspace.set_limit_bytes(LIMIT_BYTES);
+    keyspace.set_compression(Mode::Auto);
+    keyspace
+}
+
+/// Writes keys as the load of a snapshot does, which trains on the calling thread.
+fn import(keyspace: &Keyspace, prefix: &str, count: u64, value: impl Fn(u64) -> Vec<u8>) {
+    for number in 0..count {
+        let name = format!("{prefix}{number}");
+        let value = value(number);
+        let shard = keyspace.shard_map().key(name.as_bytes()).shard;
+        keyspace.train_if_needed(value.len());
+        keyspace.evict_for_import(shard, value.len()).expect("there is room");
+        set(keyspace, name.as_bytes(), &value, ExpiryUpdate::Clear, START_MS);
+    }
+}
+
+fn get(keyspace: &Keyspace, name: &str) -> Option<Vec<u8>> {
+    keyspace.with_key(0, name.as_bytes(), |db, key| Some(db.plain_string(db.peek(key)?)?.to_vec()))?
+}
+
+fn is_compressed(keyspace: &Keyspace, name: &str) -> bool {
+    let saved =
+        keyspace.with_key(0, name.as_bytes(), |db, key| db.expansion_bytes(db.peek(key).expect("it exists")));
+    saved.flatten().is_some()
+}
+
+fn maintain(keyspace: &Keyspace) {
+    for shard in 0..keyspace.shards() {
+        assert!((0..100_000).any(|_| keyspace.maintain(shard, START_MS, true) == Backlog::None));
+        keyspace.lock(shard).db(0).validate();
+    }
+}
+
+fn set_rules(keyspace: &Keyspace, text: &str) {
+    let rule = |(scope, options)| Rule { scope, options, is_configured: true, stats: Arc::default() };
+    keyspace.set_rules(&Arc::new(RuleSet::new(
+        parse_lines(text).expect("rules").into_iter().map(rule).collect(),
+    )));
+}
+
+#[test]
+fn strings_of_all_lengths_survive() {
+    let encoder = Encoder::new(&session(0), 0, &Arc::default(), 0).expect("any text is a dictionary");
+    for length in [0, 1, 7, 255, 256, 257, 16_384, 65_791, 65_792, PLAIN_BYTES_MAX] {
+        let repeated: Vec<u8> = (0..).flat_map(session).take(length).collect();
+        for plain in [repeated, vec![0; length], random_bytes(1, length)] {
+            let block = encoder.compress(&plain).expect("it has one block");
+            let mut out = b"before".to_vec();
+            assert!(encoder.dictionary.expand(block.content(), length, &mut out));
+            assert!(out == [b"before", &plain[..]].concat(), "{length} bytes");
+        }
+    }
+}
+
+#[test]
+fn an_import_of_twice_the_limit_loses_no_key() {
+    const KEYS: u64 = 26_000;
+    for policy in [Policy::NoEviction, Policy::AllkeysLru] {
+        let keyspace = cache(policy);
+        import(&keyspace, "s:", KEYS, session);
+        maintain(&keyspace);
+        let stats = keyspace.compression_stats();
+        assert_eq!((stats.state, stats.values, stats.dictionaries), (State::On, KEYS, 1));
+        assert!(
+            stats.plain_bytes > LIMIT_BYTES * 3 / 2 && keyspace.counted_bytes() < LIMIT_BYTES,
+            "{stats:?}"
+        );
+        assert!((0..KEYS).all(|number| get(&keyspace, &format!("s:{number}")) == Some(session(number))));
+    }
+}
+
+#[test]
+fn values_that_do_not_shrink_get_no_dictionary() {
+    let keyspace = cache(Policy::AllkeysLru);
+    import(&keyspace, "r:", 10_000, |number| random_bytes(number, 600));
+    maintain(&keyspace);
+    let stats = keyspace.compression_stats();
+    assert_eq!((stats.state, stats.trainings, stats.dictionary_bytes), (State::Waiting, 1, 0));
+    assert!(keyspace.removals().evicted > 0);
+}
+
+#[test]
+fn a_training_on_too_little_data_is_repeated() {
+    let keyspace = keyspace(0, Policy::NoEviction, 1);
+    keyspace.set_limit_bytes(LIMIT_BYTES);
+    keyspace.set_compression(Mode::Yes);
+    import(&keyspace, "short:", 40_000, |_| b"too short to compress".to_vec());
+    import(&keyspace, "s:", 500, session);
+    keyspace.train_if_needed(LIMIT_BYTES as usize);
+    assert_eq!(keyspace.compression_stats().state, State::Waiting);
+    import(&keyspace, "t:", 10_000, session);
+    assert!(is_compressed(&keyspace, "t:9999"));
+}
+
+#[test]
+fn random_values_do_not_stop_the_compression_of_others_of_their_size() {
+    let keyspace = cache(Policy::AllkeysLru);
+    import(&keyspace, "s:", 15_000, session);
+    import(&keyspace, "r:", 1000, |number| random_bytes(number, 300));
+    import(&keyspace, "t:", 2, session);
+    assert!(
+        is_compressed(&keyspace, "t:0")
+            && is_compressed(&keyspace, "t:1")
+            && !is_compressed(&keyspace, "r:0")
+    );
+}
+
+#[test]
+fn a_dictionary_has_no_part_of_a_token() {
+    const KEYS: u64 = 2000;
+    let keyspace = cache(Policy::AllkeysLru);
+    import(&keyspace, "s:", KEYS, session);
+    // The sample is larger than the store, so each key is drawn many times.
+    let sample = Sample::draw(&keyspace, TRAINING_BYTES, BACKGROUND_LOCK_WAIT, &mut Rng::seeded(1));
+    assert!(sample.training.len() as u64 > KEYS * 3 / 4);
+    let dictionary = train(&sample.training).expect("the sample suffices");
+    let runs: std::collections::HashSet<&[u8]> = dictionary.windows(8).collect();
+    assert!(runs.contains(&b"Mozilla/"[..]));
+    for number in 0..KEYS {
+        assert!(!token(number).as_bytes().windows(8).any(|run| runs.contains(run)), "token {number}");
+    }
+}
+
+#[test]
+fn a_new_rule_expands_its_keys_and_replaces_the_dictionary() {
+    let keyspace = cache(Policy::AllkeysLru);
+    import(&keyspace, "secret:", 100, session);
+    import(&keyspace, "s:", 15_000, session);
+    maintain(&keyspace);
+    assert!(is_compressed(&keyspace, "secret:1"));
+    set_rules(&keyspace, "secret: COMPRESS no");
+    // A write of this size would fill the cache, so the training does not wait for a tick.
+    keyspace.train_if_needed(LIMIT_BYTES as usize);
+    maintain(&keyspace);
+    let stats = keyspace.compression_stats();
+    assert_eq!((stats.values, stats.trainings, stats.dictionaries), (15_000, 2, 1));
+    assert_eq!(get(&keyspace, "secret:1"), Some(session(1)));
+}
+
+#[test]
+fn a_sweep_is_no_change_and_frees_the_old_dictionaries() {
+    let keyspace = keyspace(0, Policy::AllkeysLru, 1);
+    let long = |number| [random_bytes(number, 20_000), vec![0; 60_000]].concat();
+    import(&keyspace, "s:", 500, session);
+    import(&keyspace, "long:", 3, long);
+    let is_changed = Arc::new(AtomicBool::new(false));
+    keyspace.lock(0).db(0).observers_mut().watch(b"s:1", Arc::clone(&is_changed));
+    keyspace.set_compression(Mode::Always);
+    for _ in 0..20 {
+        keyspace.change_test_dictionary();
+        keyspace.maintain(0, START_MS, true);
+    }
+    maintain(&keyspace);
+    let stats = keyspace.compression_stats();
+    assert_eq!((stats.values, stats.dictionaries), (503, 1));
+    assert!(keyspace.used_bytes() < 400_000 && !is_changed.load(Ordering::Relaxed));
+    assert_eq!(get(&keyspace, "long:2"), Some(long(2)));
+}
+
+#[test]
+fn a_damaged_frame_is_a_miss_and_is_evicted() {
+    let keyspace = keyspace(0, Policy::NoEviction, 1);
+    keyspace.set_compression(Mode::Always);
+    import(&keyspace, "s:", 500, session);
+    maintain(&keyspace);
+    for name in [&b"s:1"[..], b"s:2"] {
+        keyspace.with_key(0, name, |db, key| db.damage(db.peek(key).expect("it exists")));
+    }
+    assert_eq!(get(&keyspace, "s:1"), None);
+    assert_eq!(keyspace.compression_stats().unreadable_values, 1);
+    maintain(&keyspace);
+    assert_eq!((keyspace.entries(0), keyspace.removals().evicted), (498, 2));
+    assert_eq!(get(&keyspace, "s:3"), Some(session(3)));
+}

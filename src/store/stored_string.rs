@@ -1,0 +1,90 @@
+//! A string as the store has it. The type has no `Deref`, so each reader must deal with all forms.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::compression::Frame;
+use crate::compression::frames::Frames;
+use crate::entry::{self, EntryKind};
+use crate::memory::object::ObjectTable;
+use crate::value::Value;
+
+/// A stored string.
+#[derive(Clone, Copy, Debug)]
+pub enum StoredString<'a> {
+    Inline(&'a [u8]),
+    /// It can be shared without copying.
+    Shared(&'a Bytes),
+    Compressed(Frame<'a>),
+}
+
+#[expect(clippy::len_without_is_empty, reason = "no command treats an empty string differently")]
+impl<'a> StoredString<'a> {
+    /// The string of an entry; `None` if the value has another type.
+    #[inline(always)]
+    pub(crate) fn of(cell: &'a [u8], objects: &'a ObjectTable, frames: &'a Frames) -> Option<Self> {
+        match entry::kind(cell) {
+            EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
+            EntryKind::Compressed => Some(Self::Compressed(frames.get(entry::payload(cell), objects))),
+            EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
+                Value::Str(bytes) => Some(Self::Shared(bytes)),
+                _ => None,
+            },
+            EntryKind::Packed => None,
+        }
+    }
+
+    /// The length of the string. It expands nothing.
+    #[inline]
+    pub fn len(self) -> usize {
+        match self {
+            Self::Inline(bytes) => bytes.len(),
+            Self::Shared(bytes) => bytes.len(),
+            Self::Compressed(frame) => frame.plain_bytes(),
+        }
+    }
+
+    /// The length of its stored form.
+    #[inline]
+    pub(crate) fn stored_bytes(self) -> usize {
+        match self {
+            Self::Inline(_) | Self::Shared(_) => self.len(),
+            Self::Compressed(frame) => frame.share().totals.stored_bytes as usize,
+        }
+    }
+
+    /// The bytes of the string; `None` if its frame is [damaged](Frame::expand_into).
+    #[inline]
+    pub fn plain(self) -> Option<Cow<'a, [u8]>> {
+        match self {
+            Self::Inline(bytes) => Some(Cow::Borrowed(bytes)),
+            Self::Shared(bytes) => Some(Cow::Borrowed(bytes)),
+            Self::Compressed(frame) => {
+                let mut plain = Vec::new();
+                frame.expand_into(&mut plain).then_some(Cow::Owned(plain))
+            }
+        }
+    }
+
+    /// As [`Self::plain`], with a buffer that the caller reuses.
+    #[inline]
+    pub(crate) fn plain_in(self, buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+        match self {
+            Self::Inline(bytes) => Some(bytes),
+            Self::Shared(bytes) => Some(bytes),
+            Self::Compressed(frame) => {
+                buffer.clear();
+                frame.expand_into(buffer).then_some(buffer)
+            }
+        }
+    }
+
+    /// As [`Self::plain`], for use after the release of the lock. A long plain string is not copied.
+    pub fn to_bytes(self) -> Option<Bytes> {
+        match self {
+            Self::Shared(bytes) => Some(bytes.clone()),
+            Self::Inline(_) | Self::Compressed(_) => Some(self.plain()?.into_owned().into()),
+        }
+    }
+}
