@@ -74,7 +74,7 @@ ATTACKS = {
 
 def single_attacks():
     for name, attack in ATTACKS.items():
-        with Server(PROGRAM, "--maxmemory", "200mb", password="secret") as server:
+        with Server(PROGRAM, "--maxmemory", "200mb", "--compression", "no", password="secret") as server:
             attack(server)
             print(f"{name}: peak {server.status_bytes('VmHWM') // MB} MB, {sum(server.cpu_times()):.2f} s of CPU", flush=True)
 
@@ -156,7 +156,7 @@ def hold_buffers(server, random, is_due):
 def mixed_load():
     limit, began, samples = 512 * MB, time.monotonic(), [[], []]
     is_due = lambda: time.monotonic() - began > SECONDS * 2 / 3
-    with Server(PROGRAM, "--maxmemory", limit) as server:
+    with Server(PROGRAM, "--maxmemory", limit, "--compression", "no") as server:
         def repeat(work, seed):
             numbers = random.Random(seed)
             while time.monotonic() - began < SECONDS:

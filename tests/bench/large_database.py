@@ -114,5 +114,5 @@ def main(nodes):
     sys.exit(differences + after_failover > 0)
 
 
-with larder_cluster(sys.argv[1], "--cluster-replicas", 0) as cluster:
+with larder_cluster(sys.argv[1], "--cluster-replicas", 0, "--compression", "no") as cluster:
     main(cluster)

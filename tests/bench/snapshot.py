@@ -75,7 +75,7 @@ def large_values(program):
 for program in sys.argv[2:]:
     is_redis = program.endswith("-server")
     with tempfile.TemporaryDirectory() as folder:
-        flags = ["--dir", folder] + (["--rdbcompression", "no"] if is_redis else [])
+        flags = ["--dir", folder, "--rdbcompression" if is_redis else "--compression", "no"]
         with Server(program, *flags) as server:
             server.connect().call("DEBUG", "POPULATE", KEYS, "key", len(VALUE))
             figures = map(statistics.median, zip(*(background_save(server, is_redis) for _ in range(ROUNDS))))

@@ -73,7 +73,7 @@ fn get(keyspace: &Keyspace, number: u64) -> usize {
     let Some(db) = shard.existing_db_mut(0) else { return 0 };
     let Some(found) = db.find(&key, NOW_MS) else { return 0 };
     db.touch(found, NOW_MS);
-    black_box(db.string(found)).len()
+    black_box(db.plain_string(found)).map_or(0, |value| value.len())
 }
 
 /// Runs `operation` on random numbers below `keys`. Returns the average cost in ns.

@@ -94,7 +94,8 @@ impl System {
             Kind::Larder => {
                 // A limit that is never reached, so that the run includes the cost of eviction data.
                 let limit = limit_bytes.unwrap_or(UNREACHED_BYTES);
-                add(format!("--port {port} --bind 127.0.0.1 --threads 1 --metrics-port 0"));
+                // Compression would flatter Larder, because the values are filler.
+                add(format!("--port {port} --bind 127.0.0.1 --threads 1 --metrics-port 0 --compression no"));
                 add(format!("--maxmemory {limit} --maxmemory-policy allkeys-lru"));
             }
             Kind::Bare => add(format!("{} {port} {value_bytes}", crate::bare::SUBCOMMAND)),

@@ -5,7 +5,7 @@ from svg import document, line, text
 
 WIDTH = 920
 MARGIN, LEFT, TOP = 20, 320, 104
-ROW_STEP, BAR_HEIGHT = 24, 14
+ROW_STEP, BAR_HEIGHT, NOTE_STEP = 24, 14, 18
 # Room for the number before a bar, and between the columns.
 NUMBER_WIDTH, GAP = 36, 14
 # A difference of at most this counts as a tie.
@@ -25,7 +25,7 @@ def kind_of(ratio):
 
 def draw(report):
     results = list(report["workloads"].values())
-    peers = list(results[0]["ratios"])
+    peers = list(dict.fromkeys(peer for result in results for peer in result["ratios"]))
     highest = max(1, *(ratio for result in results for ratio in result["ratios"].values()))
     column_step = (WIDTH - LEFT) / len(peers)
     unit = (column_step - NUMBER_WIDTH - GAP) / highest
@@ -33,21 +33,26 @@ def draw(report):
     method = f"One worker on one core ({escape(report['processor'])}), 50 connections, medians of {report['rounds']} paired rounds."
     parts = [
         text(MARGIN, 28, "Larder's CPU time per request, as a multiple of each peer's", kind="title"),
-        text(MARGIN, 48, "Shorter is better. The dashed line is the peer. Values have 100 bytes unless a size is given."),
+        text(MARGIN, 48, "Shorter is better. The dashed line is the peer. Values have 100 bytes unless the row names others."),
         text(LEFT - GAP, TOP - 22, "Larder", "end", "title"),
         text(MARGIN, bottom + 30, method),
     ]
+    notes = dict.fromkeys(f"* Measured with a {result['build']} ({result['processor']})." for result in results if "build" in result)
+    parts += [text(MARGIN, bottom + 30 + NOTE_STEP * at, escape(note)) for at, note in enumerate(notes, 1)]
     for at, (kind, words) in enumerate(LEGEND.items()):
         x = MARGIN + 160 * at
         parts += [bar(x, bottom + 8, BAR_HEIGHT, kind), text(x + BAR_HEIGHT + 6, bottom + 8, words)]
     for row, result in enumerate(results):
         y = TOP + ROW_STEP * row
-        parts += [line(MARGIN, y - 16, WIDTH - GAP, y - 16), text(MARGIN, y, result["title"])]
+        parts += [line(MARGIN, y - 16, WIDTH - GAP, y - 16), text(MARGIN, y, result["title"] + " *" * ("build" in result))]
         parts.append(text(LEFT - GAP, y, f"{result['microseconds']['Larder']:.1f} µs", "end"))
         for column, peer in enumerate(peers):
-            x, ratio = LEFT + column * column_step + NUMBER_WIDTH, result["ratios"][peer]
+            x, ratio = LEFT + column * column_step + NUMBER_WIDTH, result["ratios"].get(peer)
+            if ratio is None:
+                parts.append(text(x - 5, y, "–", "end"))
+                continue
             parts += [text(x - 5, y, f"{ratio:.2f}", "end"), bar(x, y, ratio * unit, kind_of(ratio))]
     for column, peer in enumerate(peers):
         x = LEFT + column * column_step + NUMBER_WIDTH
         parts += [text(x - 30, TOP - 22, escape(peer), kind="title"), line(x + unit, TOP - 16, x + unit, bottom - 16, "limit")]
-    return document(WIDTH, bottom + 46, parts)
+    return document(WIDTH, bottom + 46 + NOTE_STEP * len(notes), parts)

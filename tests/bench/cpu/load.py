@@ -1,6 +1,6 @@
 """Workloads and their load, in RESP and in memcached's text protocol.
 
-Each connection has one batch of requests in flight. All keys and all values of a workload have one size, so the size of
+Each connection has one batch of requests in flight. All keys and all values that are read have one size, so the size of
 the replies is known, and the load does not parse them. A batch then costs it two system calls and little else.
 """
 import array
@@ -35,6 +35,9 @@ class Data:
     maxmemory_mb: int = 2048
     # The keys are more than the memory holds, and each write has a new key.
     overflows: bool = False
+    # The name of a corpus, whose `values` are written in turn instead of filler.
+    corpus: str = ""
+    values: tuple = ()
 
 
 @dataclasses.dataclass(frozen=True)
@@ -47,10 +50,9 @@ class Workload:
     keys_per_request: int = 1
 
 
-def resp_exchange(workload):
+def resp_exchange(workload, value):
     """Returns a request and its reply, with `KEY` for each key."""
     data, count = workload.data, workload.keys_per_request
-    value = b"v" * data.value_bytes
     bulk = b"$%d\r\n%s\r\n" % (len(value), value)
     key = KEY % FIRST_KEY
     if workload.writes:
@@ -59,13 +61,13 @@ def resp_exchange(workload):
         request, reply = encode("GET", key), bulk
     else:
         request, reply = encode("MGET", *[key] * count), b"*%d\r\n" % count + bulk * count
-    return request.replace(key, KEY), reply
+    return request.replace(b"%", b"%%").replace(key, KEY), reply
 
 
-def memcached_exchange(workload):
+def memcached_exchange(workload, value):
     """The same in memcached's text protocol."""
     data, count = workload.data, workload.keys_per_request
-    value = b"%d\r\n%s\r\n" % (data.value_bytes, b"v" * data.value_bytes)
+    value = b"%d\r\n%s\r\n" % (len(value), value.replace(b"%", b"%%"))
     if workload.writes:
         return b"set %s 0 %d %s" % (KEY, data.ttl, value), b"STORED\r\n"
     return b"get%s\r\n" % (b" %s" % KEY * count), b"VALUE %s 0 %s" % (KEY, value) * count + b"END\r\n"
@@ -88,9 +90,12 @@ class Load:
     """Connections to one server. They close at the end of the `with` block."""
 
     def __init__(self, port, workload, numbers, exchange=resp_exchange, connections=CONNECTIONS):
-        request, reply = (part * workload.pipeline for part in exchange(workload))
+        values = workload.data.values or [b"v" * workload.data.value_bytes] * workload.pipeline
+        requests = [exchange(workload, value)[0] for value in values]
+        templates = list(map(b"".join, zip(*[iter(requests)] * workload.pipeline)))
+        reply = exchange(workload, values[0])[1] * workload.pipeline
         self.pipeline = workload.pipeline
-        self.batches = map(request.__mod__, zip(*[iter(numbers)] * request.count(KEY)))
+        self.batches = map(bytes.__mod__, itertools.cycle(templates), zip(*[iter(numbers)] * templates[0].count(KEY)))
         self.replies = bytearray(reply.replace(KEY, KEY % FIRST_KEY))
         self.ending = bytes(self.replies[-5:])
         self.sockets = [socket.create_connection(("127.0.0.1", port)) for _ in range(connections)]

@@ -1,0 +1,92 @@
+"""The CPU time and the latency of requests with real values, on one connection."""
+import contextlib
+import dataclasses
+import itertools
+import random
+import time
+
+from filling import SET, TTL, Cache, Filling
+from harness import encode
+
+ROUNDS, ROUND_REQUESTS = 10, 4_000
+# Requests between two looks at the state of compression.
+POLL_REQUESTS = 500
+# Longest time for a training and its sweep, in seconds.
+SWEEP_LIMIT_S = 300
+# GET reads this share of the held keys: the newest ones, which all policies keep.
+READ_SHARE = 0.2
+
+
+@dataclasses.dataclass
+class Cost:
+    requests: int = 0
+    cpu_seconds: float = 0
+    # The time of each pipeline, in seconds.
+    latencies: list = dataclasses.field(default_factory=list)
+
+    def cell(self):
+        ordered = sorted(self.latencies)
+        median, tail = (ordered[int(len(ordered) * share)] * 1e6 for share in (0.5, 0.999))
+        return f"{self.cpu_seconds / self.requests * 1e6:.1f}; {median:,.0f} and {tail:,.0f}"
+
+
+def reads(cache, filling):
+    newest = (mark + tail for mark, batch in reversed(filling.written) for tail in batch.tails)
+    requests = [encode("GET", key) for key in itertools.islice(newest, int(cache.count_keys() * READ_SHARE))]
+    random.Random(1).shuffle(requests)
+    return itertools.cycle(requests)
+
+
+def writes(_cache, filling):
+    for mark, batch in filling.unwritten:
+        for tail, bulk in zip(batch.tails, batch.bulks):
+            yield b"%s$%d\r\n%s%s\r\n%s%s" % (SET, len(mark + tail), mark, tail, bulk, TTL)
+
+
+COMMANDS = {"GET": reads, "SET": writes}
+
+
+def run(cache, requests, count, pipeline, cost):
+    """Sends `count` requests, and adds their latencies to `cost`."""
+    client = cache.client
+    for batch in [b"".join(itertools.islice(requests, pipeline)) for _ in range(count // pipeline)]:
+        began = time.perf_counter()
+        client.socket.sendall(batch)
+        replies = [client.read() for _ in range(pipeline)]
+        cost.latencies.append(time.perf_counter() - began)
+        cost.requests += pipeline
+        if replies[-1].startswith((b"-OOM", b"-ERR")):
+            raise SystemExit(f"The server refused a request: {replies[-1]}")
+
+
+def steady_rows(programs, batches, options):
+    """The servers are full, and take turns."""
+    with contextlib.ExitStack() as stack:
+        caches = [stack.enter_context(Cache(program, options.megabytes, options.threads)) for program in programs]
+        fillings = [Filling(batches) for _ in caches]
+        for cache, filling in zip(caches, fillings):
+            filling.until_steady(cache)
+        for (command, source), pipeline in itertools.product(COMMANDS.items(), (1, 16)):
+            sources, costs = list(map(source, caches, fillings)), [Cost() for _ in caches]
+            for _, (cache, requests, cost) in itertools.product(range(ROUNDS), zip(caches, sources, costs)):
+                before = cache.cpu_seconds()
+                run(cache, requests, ROUND_REQUESTS, pipeline, cost)
+                cost.cpu_seconds += cache.cpu_seconds() - before
+            yield [f"{command}, {f'pipeline {pipeline}' if pipeline > 1 else 'no pipeline'}", *(cost.cell() for cost in costs)]
+
+
+def sweep_rows(program, batches, options):
+    """Larder is full of plain values when compression begins. The CPU time includes the training and the sweep."""
+    for command, source in COMMANDS.items():
+        with Cache(program, options.megabytes, options.threads, "--compression", "no") as cache:
+            filling, cost = Filling(batches), Cost()
+            filling.until_steady(cache)
+            requests = source(cache, filling)
+            before, began = cache.cpu_seconds(), time.monotonic()
+            cache.client.call("CONFIG", "SET", "compression", "auto")
+            while b"compression_state:on" not in cache.client.call("INFO", "compression"):
+                if time.monotonic() - began > SWEEP_LIMIT_S:
+                    raise SystemExit(f"Compression was not on after {SWEEP_LIMIT_S} s.")
+                run(cache, requests, POLL_REQUESTS, 1, cost)
+            cost.cpu_seconds = cache.cpu_seconds() - before
+            yield [f"{command}, no pipeline, in the {time.monotonic() - began:.1f} s of training and sweep", cost.cell()]
