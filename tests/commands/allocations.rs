@@ -3,6 +3,7 @@
 //! The test executes commands on its own thread, without sockets, and reads the allocator's count of bytes
 //! for that thread. It does not depend on time.
 
+use crate::support::compression;
 use crate::support::embedded::EmbeddedServer;
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
@@ -37,7 +38,7 @@ fn frequent_commands_do_not_allocate() {
         &["DECRBY", "number", "1000"],
         &["SETRANGE", "key", "10", "part"],
     ];
-    let mut server = EmbeddedServer::new(Config::default());
+    let mut server = EmbeddedServer::new(compression::with(Config::default(), compression::NEVER));
     // On a busy machine any command may be slow enough for an entry of the slow log.
     let no_slow_log = ["CONFIG", "SET", "slowlog-log-slower-than", "-1"];
     assert!(!server.run(&OwnedArgs::from_slices(&no_slow_log)));
@@ -63,7 +64,7 @@ fn frequent_commands_do_not_allocate() {
 /// A copy of all libraries, or a list of them, would show in the bytes.
 #[test]
 fn changes_of_a_library_do_not_cost_more_beside_many_others() {
-    let mut server = EmbeddedServer::new(Config::default());
+    let mut server = EmbeddedServer::new(compression::with(Config::default(), compression::NEVER));
     let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
     let mut round = |number: usize| {
         let function = format!("f{number}");

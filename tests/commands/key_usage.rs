@@ -107,7 +107,8 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
         r#"[["prefix", "page:", "db", nil, "source", "rule", "hits", 2, "misses", 1, "keys", 2, "bytes", {}, "#,
         small + large
     ) + r#""unread_evictions", 0, "fills", 0, "waits", 0, "vain_waits", 0, "vain_wait_ms", 0, "#
-        + r#""early_refreshes", 0, "refused_fills", 0, "load_p50_ms", 4, "load_p99_ms", 256, "stopped_shapes", [], "#
+        + r#""early_refreshes", 0, "refused_fills", 0, "load_p50_ms", 4, "load_p99_ms", 256, "#
+        + r#""compression_ratio", "1.00", "stopped_shapes", [], "#
         + &format!(r#""largest_keys", ["page:2", {large}, "page:1", {small}], "estimated", []]]"#);
     assert_eq!(server.line("PREFIX STATS pa").to_string(), expected);
 
@@ -131,6 +132,23 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
 }
 
 #[test]
+fn only_a_reader_of_all_keys_sees_stored_sizes_and_the_ratio() {
+    both_protocols(&["--debug-compress-all", "yes"], |_, client| {
+        client.check_all("PREFIX SET page: => OK\nACL SETUSER ann on >secret ~page:* +@all => OK");
+        client.check(&format!("SET page:1 {}", "v".repeat(5000)), "OK");
+        let row = client.line("PREFIX STATS page:").items()[0].clone();
+        assert!(field(&row, "bytes").integer() < 1000, "{row}");
+        assert!(field(&row, "compression_ratio").text().parse().is_ok_and(|ratio: f64| ratio > 5.0), "{row}");
+        client.check("AUTH ann secret", "OK");
+        let row = client.line("PREFIX STATS page:").items()[0].clone();
+        assert!(field(&row, "bytes").integer() > 5000, "{row}");
+        assert_eq!(field(&row, "largest_keys").pairs()[0].1, field(&row, "bytes"));
+        assert_eq!(field(&row, "compression_ratio"), Frame::Null);
+        client.check("AUTH default any", "OK");
+    });
+}
+
+#[test]
 fn prefixes_without_a_rule_have_estimates() {
     let mut server = EmbeddedServer::with_manual_clock(Config::default());
     for number in 0..10_000 {
@@ -150,7 +168,7 @@ fn prefixes_without_a_rule_have_estimates() {
         assert_near(field(row, "keys"), 10_000, 5);
         assert_eq!(
             field(row, "estimated").to_string(),
-            r#"["hits", "misses", "keys", "bytes", "largest_keys"]"#
+            r#"["hits", "misses", "keys", "bytes", "compression_ratio", "largest_keys"]"#
         );
     }
 }

@@ -4,6 +4,7 @@ mod acks;
 mod allocations;
 mod bitmaps;
 mod blocking;
+mod compression;
 mod connection;
 mod counters;
 mod dump;

@@ -13,12 +13,12 @@ fn rules_are_set_replaced_listed_and_removed() {
         r#"
         PREFIX LIST                                  => []
         PREFIX SET a: GUARD yes JITTER 10            => OK
-        PREFIX SET a: db 3 evict NO ttl 5 maxttl 9   => OK
+        PREFIX SET a: db 3 evict NO ttl 5 maxttl 9 compress no => OK
         PREFIX SET a: JITTER 50                      => OK
         PREFIX DEL a: DB 2                           => 0
         PREFIX DEL a:                                => 1
         PREFIX DEL a:                                => 0
-        PREFIX LIST => [["prefix", "a:", "db", 3, "guard", "no", "refresh", "no", "jitter", 0, "ttl", 5, "maxttl", 9, "evict", "no", "source", "command"]]
+        PREFIX LIST => [["prefix", "a:", "db", 3, "guard", "no", "refresh", "no", "jitter", 0, "ttl", 5, "maxttl", 9, "evict", "no", "compress", "no", "source", "command"]]
         PREFIX DEL a: DB 3                           => 1
         PREFIX LIST                                  => []
         "#,
@@ -37,7 +37,7 @@ fn an_invalid_rule_is_refused() {
             PREFIX SET a TTL 2 MAXTTL 1    => -ERR TTL must not exceed MAXTTL
             PREFIX SET a GUARD             => -ERR GUARD must be 'yes' or 'no'
             PREFIX SET a DB 4              => -ERR DB index is out of range
-            PREFIX SET a TTL 1 TTL 1       => -ERR syntax error: unknown or repeated option 'TTL'; use DB, GUARD, REFRESH, JITTER, TTL, MAXTTL or EVICT
+            PREFIX SET a TTL 1 TTL 1       => -ERR syntax error: unknown or repeated option 'TTL'; use DB, GUARD, REFRESH, JITTER, TTL, MAXTTL, EVICT or COMPRESS
             PREFIX DEL a TTL 1             => -ERR syntax error
             PREFIX LIST                    => []
             "#,
@@ -61,7 +61,7 @@ fn only_named_keys_may_end_early() {
         PREFIX SET a: REFRESH yes GUARD no          => -ERR REFRESH yes includes GUARD yes; remove GUARD no
         PREFIX LIST                                 => []
         PREFIX SET "" DB 1 JITTER 10 REFRESH yes    => OK
-        PREFIX LIST => [["prefix", "", "db", 1, "guard", "yes", "refresh", "yes", "jitter", 10, "ttl", 0, "maxttl", 0, "evict", "yes", "source", "command"]]
+        PREFIX LIST => [["prefix", "", "db", 1, "guard", "yes", "refresh", "yes", "jitter", 10, "ttl", 0, "maxttl", 0, "evict", "yes", "compress", "yes", "source", "command"]]
         PREFIX SET "" JITTER 0 REFRESH no           => OK
         "#,
     );

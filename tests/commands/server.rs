@@ -1,7 +1,7 @@
 //! Commands for operators: CONFIG, INFO, COMMAND and SHUTDOWN. Expected replies are those of Redis 7.4.
 
 use crate::support::client::Client;
-use crate::support::server::{Server, both_protocols};
+use crate::support::server::{Server, both_protocols, wait_until};
 
 fn info(client: &mut Client, section: &str, field: &str) -> String {
     let text = client.line(&format!("INFO {section}")).text();
@@ -72,6 +72,19 @@ fn info_counts_connections_and_commands() {
         client.line("INCR");
         assert_eq!(info(client, "errorstats", "errorstat_ERR"), "count=1");
     });
+}
+
+#[test]
+fn info_shows_the_gain_of_compression() {
+    let server = Server::start(&["--debug-compress-all", "yes"]);
+    let mut client = server.connect();
+    assert_eq!(info(&mut client, "", "compression_ratio"), "1.00");
+    client.check(&format!("SET k {}", "v".repeat(5000)), "OK");
+    wait_until("the value is counted", || info(&mut client, "compression", "compressed_values") == "1");
+    let mut number = |field: &str| info(&mut client, "", field).parse::<f64>().expect("a number");
+    assert_eq!(number("compressed_plain_bytes"), 5000.0);
+    assert!(number("compression_ratio") > 5.0);
+    assert_eq!(number("compression_unreadable_values"), 0.0);
 }
 
 #[test]

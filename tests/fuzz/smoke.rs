@@ -15,6 +15,8 @@ use larder::base::rng::Rng;
 
 /// Inputs for each target.
 const INPUTS: usize = 10_000;
+/// Inputs for the target `training`, each of which takes milliseconds.
+const TRAINING_INPUTS: usize = 200;
 /// Longest input in bytes.
 const LENGTH_MAX: usize = 4096;
 /// Largest number of mutations of one input.
@@ -78,7 +80,8 @@ fn no_input_violates_a_guarantee() {
         let mut rng = Rng::seeded(support::nightly::seed());
         let mut known = corpus(name);
         known.push(Vec::new());
-        for _ in 0..INPUTS {
+        let inputs = if *name == "training" { TRAINING_INPUTS } else { INPUTS };
+        for _ in 0..inputs {
             let mut input = known[rng.below(known.len() as u64) as usize].clone();
             for _ in 0..rng.below(CHANGES_MAX) {
                 mutate(&mut input, &mut rng, &known);

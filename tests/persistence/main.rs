@@ -5,6 +5,7 @@
 
 mod attributes;
 mod cluster;
+mod compression;
 mod data;
 mod database_transfers;
 mod databases;

@@ -197,6 +197,17 @@ fn advise_says_what_less_memory_would_cost() {
 }
 
 #[test]
+fn advise_says_what_compression_would_gain_while_it_is_off() {
+    let server = Server::start(&["--maxmemory", "8mb", "--compression", "no"]);
+    let mut client = server.connect();
+    assert!(!advise(&server, &[]).contains("compression"));
+    for_pages(&mut client, "MSET", Some(&"<li>a row of a page</li>".repeat(20)));
+    wait_until("an estimate", || advise(&server, &[]).contains("Set `compression` to `auto`."));
+    client.check("CONFIG SET compression auto", "OK");
+    wait_until("the end of that advice", || !advise(&server, &[]).contains("compression"));
+}
+
+#[test]
 fn advise_suggests_rules_that_the_server_accepts() {
     let server = Server::start(&[]);
     let mut client = server.connect();

@@ -23,6 +23,7 @@ fn other_value(param: &Param) -> String {
         "requirepass" | "masterauth" | "cluster-secret-accepted" => "-p \"ss# word",
         "maxmemory" | "maxmemory-clients" => "7340033",
         "maxmemory-policy" => "volatile-ttl",
+        "compression" => "yes",
         "redis-version" => "8.0.2",
         "loglevel" => "verbose",
         "logformat" => "json",

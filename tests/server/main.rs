@@ -3,6 +3,7 @@
 
 mod advice;
 mod clients;
+mod compression;
 mod config;
 mod connections;
 mod console;
@@ -10,6 +11,7 @@ mod console_modes;
 mod error_stats;
 mod events;
 mod first_steps;
+mod large_values;
 mod like_redis;
 mod memory_limit;
 mod metrics;

@@ -59,6 +59,17 @@ fn the_overview_shows_the_keys_and_the_traffic() {
 }
 
 #[test]
+fn the_overview_and_the_metrics_show_the_gain_of_compression() {
+    let (server, page) = start(&["--debug-compress-all", "yes"]);
+    let mut client = server.connect();
+    client.check(&format!("SET k {}", "v".repeat(5000)), "OK");
+    let seen = overview_when(&mut client, "a saving", |seen| seen.compression.saved_bytes > 4000);
+    assert_eq!(seen.nodes[0].compression, seen.compression);
+    let metrics = http::get(page, "/metrics").expect("the HTTP port answers").1;
+    assert!(metrics.contains("\nlarder_compressed_plain_bytes 5000\n"), "{metrics}");
+}
+
+#[test]
 fn the_overview_has_no_value_and_no_secret() {
     let (server, _) = start(&["--slowlog-log-slower-than", "0"]);
     let mut client = server.connect();

@@ -296,6 +296,7 @@ impl Cluster {
             .args(["--metrics-port", if self.network.is_some() { METRICS_PORT } else { "0" }])
             .args(["--cluster-enabled", "yes", "--cluster-bootstrap-expect", &expect.to_string()])
             .args(["--threads", "1", "--maxmemory", "256mb"])
+            .args(super::compression::flags(&self.flags))
             // Only clients that poll the slot table need it.
             .args(["--cluster-join-delay", "0"])
             .args(["--cluster-node-timeout", PATIENT_TIMEOUT_MS, "--cluster-linger", "0"])

@@ -1,6 +1,7 @@
 //! A server without sockets: one worker and one connection on the calling thread. For tests of what commands
 //! do inside.
 
+use crate::support::compression;
 use crate::support::frame::Frame;
 use crate::support::line;
 use larder::app;
@@ -20,6 +21,8 @@ use std::sync::Arc;
 
 /// Client limit of the server.
 const CLIENTS_MAX: usize = 8;
+/// Commands between two changes of the dictionary, if every string is compressed.
+const COMMANDS_A_DICTIONARY: u64 = 50;
 
 /// Registers a client without a socket.
 pub fn client_of(hub: &Hub) -> Arc<Client> {
@@ -40,17 +43,18 @@ pub struct EmbeddedServer {
     worker: WorkerLocal,
     pub session: Session,
     reply: Reply,
+    commands: u64,
 }
 
 impl EmbeddedServer {
     /// A server with no other clients.
     pub fn new(config: Config) -> EmbeddedServer {
-        EmbeddedServer::on(app::build(Arc::new(ConfigStore::new(config, None))))
+        EmbeddedServer::on(app::build(Arc::new(ConfigStore::new(compression::configure(config), None))))
     }
 
     /// As [`Self::new`], with fixed random numbers and a clock that only the test moves. So no time slice ends.
     pub fn with_manual_clock(config: Config) -> EmbeddedServer {
-        let store = Arc::new(ConfigStore::new(config, None));
+        let store = Arc::new(ConfigStore::new(compression::configure(config), None));
         let hub = app::build_with(store, Clock::manual(1_800_000_000_000), Rng::seeded(1));
         let mut server = EmbeddedServer::on(hub);
         server.worker.state.rng = Rng::seeded(2);
@@ -59,7 +63,7 @@ impl EmbeddedServer {
 
     /// Runs the command of a [line](line::split). Returns its reply, or `None` if it must be repeated.
     pub fn try_line(&mut self, line: &str) -> Option<Frame> {
-        self.worker.refresh_now();
+        self.prepare();
         let request = OwnedArgs::from_slices(&line::split(line));
         let outcome = execute(&mut self.worker, &mut self.session, &mut self.reply, request.as_args());
         let mut bytes = Vec::new();
@@ -82,12 +86,22 @@ impl EmbeddedServer {
             hub,
             session,
             reply: Reply::new(Proto::Resp2),
+            commands: 0,
         }
+    }
+
+    /// Does the work of a worker and of the timer thread before a command.
+    fn prepare(&mut self) {
+        self.commands += 1;
+        if self.commands.is_multiple_of(COMMANDS_A_DICTIONARY) && self.hub.config.load().debug_compress_all {
+            compression::change_dictionary(&self.hub);
+        }
+        self.worker.refresh_now();
     }
 
     /// Runs one command, drops its reply and returns whether it was an error. Allocates nothing itself.
     pub fn run(&mut self, request: &OwnedArgs) -> bool {
-        self.worker.refresh_now();
+        self.prepare();
         let progress = execute(&mut self.worker, &mut self.session, &mut self.reply, request.as_args());
         assert_eq!(progress, CommandOutcome::Done, "{request:?}");
         let mut slices = [IoSlice::new(&[]); 8];

@@ -1,6 +1,7 @@
 //! A server process for one test, with its own port and directory. Dropping the value ends it.
 
 use super::client::Client;
+use super::compression;
 use super::port::ReservedPort;
 use super::tool;
 use std::env;
@@ -32,20 +33,20 @@ pub struct Server {
 
 impl Server {
     /// Starts the server under test (`LARDER_TEST_SERVER`, else our own binary) with these flags, and waits
-    /// until it answers. Panics with the server's output if it does not start.
+    /// until it answers. Panics with the server's output if it does not start. The harness chooses the [`compression`],
+    /// unless the flags do.
     #[track_caller]
     pub fn start(flags: &[&str]) -> Server {
-        match env::var("LARDER_TEST_SERVER") {
-            Ok(program) => {
-                let mut server = Server::start_program(&program, flags);
-                server.is_ours = program.ends_with("/larder");
-                server
-            }
-            Err(_) => Server::start_program(OURS, flags),
-        }
+        let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| OURS.to_owned());
+        let is_ours = program.ends_with("/larder");
+        let added = if is_ours { compression::flags(flags) } else { Vec::new() };
+        let mut server = Server::start_program(&program, &[added.as_slice(), flags].concat());
+        server.is_ours = is_ours;
+        server
     }
 
     /// As [`start`](Self::start), with a program that accepts `--port` and the flags of redis-server.
+    /// Its compression stays the default.
     #[track_caller]
     pub fn start_program(program: &str, flags: &[&str]) -> Server {
         let started = try_start(program, flags);

@@ -2,6 +2,7 @@
 
 mod acks;
 mod clock_skew;
+mod compression;
 mod crashes_during_migration;
 mod demo;
 mod events;

@@ -203,7 +203,8 @@ fn a_replica_never_offers_a_part_of_a_long_transaction() {
             database.send("EXEC");
             let is_written = |number: &usize| {
                 database.at_replica(&format!("key{number}"), |db, key| {
-                    db.peek(key).is_some_and(|found| db.string(found).starts_with(letter.as_bytes()))
+                    let value = db.peek(key).and_then(|found| db.plain_string(found));
+                    value.is_some_and(|value| value.starts_with(letter.as_bytes()))
                 })
             };
             step_until("the replica has the transaction", || {

@@ -24,6 +24,7 @@ use larder::store::transfer::send_buffer::SendBuffer;
 use tokio::runtime::Builder;
 
 use crate::nodes::{bootstrapped_table, commit, member, migrate};
+use crate::support::compression;
 
 const NOW_MS: u64 = 1_790_000_000_000;
 /// More keys than the target applies without yielding.
@@ -32,7 +33,8 @@ const KEYS: usize = 2_000;
 /// The state of a cluster node with a manual clock.
 pub fn hub() -> Arc<Hub> {
     let config = Config { cluster_enabled: true, threads: 1, ..Config::default() };
-    app::build_with(Arc::new(ConfigStore::new(config, None)), Clock::manual(NOW_MS), Rng::seeded(1))
+    let store = ConfigStore::new(compression::configure(config), None);
+    app::build_with(Arc::new(store), Clock::manual(NOW_MS), Rng::seeded(1))
 }
 
 fn key(number: usize) -> String {

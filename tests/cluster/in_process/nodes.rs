@@ -22,6 +22,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use crate::support::client::Client;
+use crate::support::compression;
 use crate::support::server::reserve_port;
 
 /// Attempts to start a server: another process may take the port first.
@@ -241,7 +242,7 @@ fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
         Setting::flag("enable-debug-command", "yes"),
     ];
     let config = sources::configure(&settings, Dialect::Larder)?.config;
-    let hub = app::build(Arc::new(ConfigStore::new(config, None)));
+    let hub = app::build(Arc::new(ConfigStore::new(compression::configure(config), None)));
     hub.cluster.set_status(NodeStatus {
         node_id: id(number),
         state: NodeState::Discovering,

@@ -42,6 +42,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::migration_target::copy_slot;
 use crate::nodes;
+use crate::support::compression;
 use crate::support::server::{reserve_port, wait_until};
 
 pub const LIMIT: Duration = Duration::from_secs(30);
@@ -91,7 +92,7 @@ impl Pair {
         };
         let rng = Rng::seeded(number as u64);
         let hub = app::build_with(
-            Arc::new(ConfigStore::new(config, None)),
+            Arc::new(ConfigStore::new(compression::configure(config), None)),
             Clock::system(),
             Rng::seeded(number as u64),
         );
@@ -120,6 +121,9 @@ impl Pair {
 
     /// Writes keys of the first node.
     pub fn write(&mut self, prefix: &str, count: usize) {
+        for node in self.nodes.iter().filter(|_| compression::is_forced()) {
+            compression::change_dictionary(node.hub());
+        }
         let [primary, _] = &self.nodes;
         let hub = primary.hub();
         let table = primary.ownership().table();
@@ -146,7 +150,7 @@ impl Pair {
             let key = keyspace.shard_map().key(name.as_bytes());
             let mut shard = keyspace.lock(key.shard);
             let db = shard.db(0);
-            db.peek(&key).is_some_and(|found| db.string(found) == value.as_bytes())
+            db.peek(&key).is_some_and(|found| db.plain_string(found).as_deref() == Some(value.as_bytes()))
         })
     }
 

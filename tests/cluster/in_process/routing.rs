@@ -2,6 +2,7 @@
 //! paused slot. The test writes the table; there is no network.
 
 use crate::nodes::{bootstrapped_table, declare_dead, migrate};
+use crate::support::compression;
 use crate::support::embedded::client_of;
 use larder::app;
 use larder::base::slot::{Slot, slot_of};
@@ -57,7 +58,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let config = Config { cluster_enabled: true, shards: 2, ..Config::default() };
-        let hub = app::build(Arc::new(ConfigStore::new(config, None)));
+        let hub = app::build(Arc::new(ConfigStore::new(compression::configure(config), None)));
         let table = bootstrapped_table((1..=3).map(member).collect());
         let client = client_of(&hub);
         let worker = WorkerLocal::new(Arc::clone(&hub), 0);

@@ -38,6 +38,7 @@ use tokio::runtime::Handle;
 use turmoil::Sim;
 
 use crate::STEP_MS;
+use crate::compression;
 use crate::network::SimNet;
 
 /// The peer port of all nodes.
@@ -120,6 +121,8 @@ pub struct Plan {
     pub failure_grace_s: u64,
     /// Whether `maxmemory` is so small that clients can fill the node.
     pub is_small: bool,
+    /// Whether the node compresses every string.
+    pub compresses: bool,
 }
 
 impl Host {
@@ -218,11 +221,12 @@ impl Host {
         self.silent_ms = if is_heard { 0 } else { self.silent_ms + STEP_MS };
     }
 
-    /// Does the periodic work of the workers for expiry and eviction.
+    /// Does the periodic work of the workers for expiry, eviction and compression.
     pub fn maintain(&self) {
         let Some(node) = self.node().filter(|_| self.frozen_until_ms.is_none()) else { return };
         let keyspace = &node.hub().keyspace;
         keyspace.balance_roles();
+        keyspace.tick_compression(node.clock().wall_ms());
         for shard in 0..keyspace.shards() {
             keyspace.maintain(shard, node.clock().wall_ms(), true);
         }
@@ -365,6 +369,8 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         let maxmemory = param::find("maxmemory").ok_or("there is such a parameter")?;
         maxmemory.assign(&mut config, FULL_MAXMEMORY).map_err(|error| error.0)?;
     }
+    let flag = if plan.compresses { compression::ALWAYS } else { compression::NEVER };
+    let config = compression::with(config, flag);
     let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
     let new = NewClient {
         peer: String::new(),

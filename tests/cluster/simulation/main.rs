@@ -3,7 +3,7 @@
 //! Three to six nodes form a cluster, join and leave. The network splits, delays and drops messages.
 //! Processes freeze, crash and restart, with and without their disks, and several of them shut down together and return
 //! with their snapshots. Faults overlap, and in a quarter of the seeds the nodes are full.
-//! Each machine's clock has its own offset and a
+//! In one of four other seeds, they compress every string. Each machine's clock has its own offset and a
 //! rate of 0.95 to 1.05, and is sometimes changed by up to an hour. Clients read and write throughout. After
 //! every step of 5 ms the simulation checks these guarantees:
 //!
@@ -36,6 +36,9 @@ mod caching;
 mod checks;
 mod clients;
 mod clock_steps;
+#[expect(dead_code, reason = "the other harnesses use the rest")]
+#[path = "../../support/compression.rs"]
+mod compression;
 mod current_copies;
 mod databases;
 mod doubles;
@@ -134,6 +137,8 @@ pub struct World {
     is_quiet: bool,
     /// Whether the clocks of all machines run at the rate of virtual time.
     has_exact_clocks: bool,
+    /// Whether the nodes compress every string. Small nodes never do, because the filler would no longer fill them.
+    compresses: bool,
 }
 
 /// The machines of a healthy cluster, by their part in Raft.
@@ -151,6 +156,8 @@ impl World {
         world.replicas = replicas;
         world.failure_grace_s = SHORT_GRACE_S;
         world.clients.flushes = true;
+        // One of four seeds in a row, with changing numbers of replicas.
+        world.compresses |= (seed + seed / 4) % 4 == 1;
         if seed / 4 % 4 == 3 {
             world.limit_memory();
         }
@@ -218,6 +225,7 @@ impl World {
             is_verbose,
             is_quiet: false,
             has_exact_clocks: false,
+            compresses: compression::is_forced(),
         }
     }
 
@@ -283,6 +291,7 @@ impl World {
             replicas: self.replicas,
             failure_grace_s: self.failure_grace_s,
             is_small: self.clients.fills_nodes,
+            compresses: self.compresses && !self.clients.fills_nodes,
         };
         let host = Host::new(&mut self.sim, plan);
         self.hosts.push(host);

@@ -15,6 +15,7 @@ mod generator;
 mod introspection;
 mod scripts;
 use crate::support::client::Client;
+use crate::support::compression;
 use crate::support::frame::Frame;
 use crate::support::line;
 use crate::support::nightly;
@@ -309,11 +310,16 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 fn compare(family: &'static Family, resp3: bool) {
+    compare_with_flags(family, resp3, &[]);
+}
+
+/// As [`compare`], with more flags for our server.
+fn compare_with_flags(family: &'static Family, resp3: bool, flags: &[&str]) {
     let Some(theirs) = Server::start_redis(BOUNDS) else { return };
     let seed = nightly::seed();
     let commands = setting("LARDER_TEST_COMMANDS", COMMANDS as u64) as usize;
     println!("LARDER_TEST_SEED={seed}");
-    let ours = Server::start(BOUNDS);
+    let ours = Server::start(&[BOUNDS, flags].concat());
     let mut command_generator = CommandGenerator::new(seed, family);
     let mut mismatches = Vec::new();
     for _ in 0..commands.div_ceil(SEQUENCE) {
@@ -433,6 +439,14 @@ fn bitmap_replies_match_redis() {
 fn hyperloglog_replies_match_redis() {
     compare(&families::HYPERLOGLOGS, false);
     compare(&families::HYPERLOGLOGS, true);
+}
+
+/// Each family also has the commands for keys of any type.
+#[test]
+fn replies_match_redis_if_every_string_is_compressed() {
+    for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS] {
+        compare_with_flags(family, false, &compression::ALWAYS);
+    }
 }
 
 #[test]

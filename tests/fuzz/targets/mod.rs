@@ -14,6 +14,7 @@ mod sandbox;
 mod scripts;
 mod text;
 mod tls;
+mod training;
 mod voters;
 
 /// The name and the function of a target.
@@ -35,4 +36,5 @@ pub const ALL: &[Target] = &[
     ("sandbox", sandbox::run),
     ("acl", acl::run),
     ("tls", tls::run),
+    ("training", training::run),
 ];

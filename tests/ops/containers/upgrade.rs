@@ -39,7 +39,9 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
     assert!(text.contains(SEEDS));
     let text = text.replace(
         SEEDS,
-        &format!("  LARDER_MAXMEMORY: ${{MAXMEMORY}}\n  LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"),
+        &format!(
+            "  LARDER_MAXMEMORY: ${{MAXMEMORY}}\n  LARDER_COMPRESSION: \"no\"\n  LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"
+        ),
     );
     fs::write(file, text).expect("written");
 

@@ -201,7 +201,7 @@ def secured():
             "tls": {"existingSecret": "certificates", "clientCertificates": True},
             "users": {"acl": [f"user shop on #{hashlib.sha256(b'hush').hexdigest()} ~cart:* +@all"]},
             "rules": ["cart: EVICT no"],
-            "config": {"maxmemory": "32mb"},
+            "config": {"maxmemory": "32mb", "compression": "no"},
         }
         tls = {"ssl_ca_certs": f"{folder}/ca.crt", "ssl_certfile": f"{folder}/tls.crt", "ssl_keyfile": f"{folder}/tls.key"}
         release = Release("larder-secured", values, ssl=True, ssl_check_hostname=False, **tls)

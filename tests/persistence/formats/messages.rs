@@ -18,7 +18,7 @@ use larder::command::acl::sources::AgreedUsers;
 use larder::command::core::link::{LinkMessage, PROVISIONAL, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
 use larder::hub::overview::model::WaitRow;
-use larder::hub::overview::report::Report;
+use larder::hub::overview::report::{Gain, Report, Storage};
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
 use larder::peer::gossip::codec;
 use larder::peer::gossip::metadata::{self, NodeMetadata};
@@ -74,6 +74,7 @@ fn requests_and_responses_are_frozen() {
     check_postcard::<StoredLibrary>("function-library");
     check_postcard::<Report>("report");
     check_postcard::<Vec<WaitRow>>("report-waits");
+    check_postcard::<Storage>("report-storage");
 }
 
 #[test]
@@ -90,8 +91,11 @@ fn an_abridged_slot_table_is_frozen() {
 }
 
 #[test]
-fn a_report_is_readable_with_and_without_its_waits() {
-    let report = Report { waits: vec![WaitRow::default()], ..Report::default() };
+fn a_report_is_readable_with_and_without_its_later_parts() {
+    let older = Report { waits: vec![WaitRow::default()], ..Report::default() };
+    let bytes = postcard::to_allocvec(&(&older, &older.waits)).expect("bytes");
+    assert_eq!(Report::decode(&bytes).as_ref(), Some(&older));
+    let report = Report { storage: Storage { gain: Gain::Pending, ..Storage::default() }, ..older };
     assert_eq!(Report::decode(&report.encode()).as_ref(), Some(&report));
     assert_eq!(postcard::from_bytes(&report.encode()), Ok(Report::default()));
     assert_eq!(Report::decode(&postcard::to_allocvec(&report).expect("bytes")), Some(Report::default()));

@@ -1,0 +1,185 @@
+//! Values that resemble those of applications, for the tests of compression. A number determines a key and its value.
+
+use super::client::{Client, encode};
+use super::frame::Frame;
+use super::server::wait_until;
+use larder::base::rng::Rng;
+use std::ops::Range;
+
+/// A `maxmemory` that few documents fill.
+pub const SMALL_LIMIT_BYTES: usize = 8 << 20;
+/// Flags of a server with that limit and the product's default compression.
+pub const SMALL_SERVER: &[&str] = &["--maxmemory", "8mb", "--threads", "2", "--compression", "auto"];
+/// A number of documents that is enough for a training. They take a third of the small limit.
+pub const FEW: usize = 4_000;
+/// More documents than the small limit can hold.
+pub const TOO_MANY: usize = 400_000;
+/// Keys of one round trip. The buffers of larger ones would take a noticeable part of the small limit.
+const BATCH: usize = 50;
+
+const CITIES: [&str; 6] = ["Lisbon", "Nairobi", "Osaka", "Quito", "Tallinn", "Winnipeg"];
+const GOODS: [&str; 5] = ["apricot jam", "brown lentils", "green olives", "rye flour", "smoked paprika"];
+
+/// A kind of values. Orders and pages share hardly any text.
+#[derive(Clone, Copy)]
+pub enum Kind {
+    /// About 700 bytes of JSON.
+    Order,
+    /// About 700 bytes of HTML.
+    Page,
+    /// About 450 bytes of JSON, with a random token.
+    Session,
+}
+
+impl Kind {
+    pub fn key(self, number: usize) -> String {
+        match self {
+            Kind::Order => format!("order:{number}"),
+            Kind::Page => format!("page:{number}"),
+            Kind::Session => format!("session:{number}"),
+        }
+    }
+
+    pub fn value(self, number: usize) -> String {
+        match self {
+            Kind::Order => order(number),
+            Kind::Page => page(number),
+            Kind::Session => session(number, &token(number)),
+        }
+    }
+
+    /// The SET commands for some numbers, as one pipeline.
+    pub fn requests(self, numbers: Range<usize>) -> Vec<u8> {
+        let requests: Vec<Vec<u8>> =
+            numbers.map(|number| encode(&["SET", &self.key(number), &self.value(number)])).collect();
+        requests.concat()
+    }
+
+    /// Stores documents. No write may fail.
+    #[track_caller]
+    pub fn write(self, client: &mut Client, numbers: Range<usize>) {
+        for batch in batches(numbers) {
+            client.send_raw(&self.requests(batch.clone()));
+            for _ in batch {
+                client.expect("OK");
+            }
+        }
+    }
+
+    /// Stores documents from number 0 on, until the server has evicted a key. Returns their number.
+    #[track_caller]
+    pub fn fill(self, client: &mut Client) -> usize {
+        for start in (0..TOO_MANY).step_by(10 * BATCH) {
+            let end = start + 10 * BATCH;
+            self.write(client, start..end);
+            if count(client, "evicted_keys") > 0 {
+                return end;
+            }
+        }
+        panic!("the server holds {TOO_MANY} documents");
+    }
+
+    /// Reads documents, and returns how many exist. Each of those must have its value.
+    #[track_caller]
+    pub fn verify(self, client: &mut Client, numbers: Range<usize>) -> usize {
+        let mut found = 0;
+        for batch in batches(numbers) {
+            let mut request = vec!["MGET".to_owned()];
+            request.extend(batch.clone().map(|number| self.key(number)));
+            let reply = client.cmd(&request);
+            for (number, value) in batch.zip(reply.items()) {
+                if *value != Frame::Null {
+                    assert_eq!(value.text(), self.value(number), "{}", self.key(number));
+                    found += 1;
+                }
+            }
+        }
+        found
+    }
+}
+
+fn batches(numbers: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    let end = numbers.end;
+    numbers.step_by(BATCH).map(move |start| start..end.min(start + BATCH))
+}
+
+fn pick(rng: &mut Rng, words: &[&'static str]) -> &'static str {
+    words[rng.below(words.len() as u64) as usize]
+}
+
+fn order(number: usize) -> String {
+    let mut rng = Rng::seeded(number as u64);
+    let customer = rng.below(1_000_000);
+    let status = pick(&mut rng, &["awaiting_payment", "delivered", "packed", "returned"]);
+    let city = pick(&mut rng, &CITIES);
+    let article = pick(&mut rng, &GOODS);
+    let cents = rng.below(100_000);
+    let day = 10 + rng.below(19);
+    let reference = format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64());
+    format!(
+        "{{\"order_id\":{number},\"customer_id\":{customer},\"status\":\"{status}\",\"sales_channel\":\"web_shop\",\
+         \"shipping_address\":{{\"city\":\"{city}\",\"is_verified\":true,\"delivery_instructions\":null}},\
+         \"line_items\":[{{\"description\":\"{article}\",\"quantity\":1,\"tax_category\":\"reduced_rate\",\
+         \"warehouse\":\"central_distribution\",\"is_gift_wrapped\":false}}],\"total_cents\":{cents},\
+         \"currency\":\"EUR\",\"payment\":{{\"method\":\"credit_card\",\"requires_authentication\":false,\
+         \"installments\":1,\"billing_matches_shipping\":true}},\"created_at\":\"2026-03-{day}T00:00:00Z\",\
+         \"notifications\":{{\"email\":true,\"text_message\":false,\"language\":\"en-GB\"}},\
+         \"reference\":\"{reference}\",\"discount_codes\":[],\"fraud_review\":\"not_required\",\"schema_version\":3}}"
+    )
+}
+
+fn page(number: usize) -> String {
+    let mut rng = Rng::seeded(number as u64);
+    let topic = pick(&mut rng, &["Astronomy", "Botany", "Chess", "Folk music", "Volcanoes"]);
+    let author = rng.below(100_000);
+    let views = rng.below(1_000_000);
+    let minutes = 2 + rng.below(40);
+    format!(
+        "<article class='post post--teaser' data-post='{number}'><header><h2 class='post__title'>A short history of \
+         {topic}</h2><a rel='author' href='/people/{author}/profile'>About the writer</a></header><figure><img \
+         loading='lazy' width='640' height='360' src='/static/img/placeholder.webp' alt=''><figcaption>Photograph \
+         from our archive</figcaption></figure><p>Subscribers can read the whole story, which takes {minutes} \
+         minutes.</p><footer><span class='badge badge--muted'>{views} views</span><button type='button' \
+         aria-label='Bookmark this post' onclick='toggleBookmark(this)'>Keep for later</button><nav><ul><li>Share</li>\
+         <li>Print</li><li>Suggest a correction</li></ul></nav></footer></article>"
+    )
+}
+
+/// The secret of a session: 64 random bytes in hexadecimal digits.
+pub fn token(number: usize) -> String {
+    let mut rng = Rng::seeded(Rng::seeded(number as u64).next_u64());
+    [(); 8].map(|()| format!("{:016x}", rng.next_u64())).concat()
+}
+
+/// A session with any token.
+pub fn session(number: usize, token: &str) -> String {
+    let city = CITIES[number % CITIES.len()];
+    format!(
+        "{{\"user_id\":{number},\"roles\":[\"customer\",\"newsletter_reader\"],\"access_token\":\"{token}\",\
+         \"last_seen_in\":\"{city}\",\"cookie\":{{\"http_only\":true,\"same_site\":\"strict\",\"secure\":true,\
+         \"max_age\":86400}},\"second_factor\":\"not_enrolled\",\"preferences\":{{\"theme\":\"system\",\
+         \"reduced_motion\":false,\"accepts_analytics\":false}},\"flash_messages\":[]}}"
+    )
+}
+
+/// A field of INFO.
+#[track_caller]
+pub fn info(client: &mut Client, field: &str) -> String {
+    let text = client.line("INFO all").text();
+    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.unwrap_or_else(|| panic!("INFO has no field {field}")).to_owned()
+}
+
+/// A field of INFO that is an integer.
+#[track_caller]
+pub fn count(client: &mut Client, field: &str) -> usize {
+    info(client, field).parse().expect("an integer")
+}
+
+/// Waits until no training or sweep runs, and exactly this many values are compressed.
+#[track_caller]
+pub fn wait_until_compressed(client: &mut Client, values: usize) {
+    wait_until(&format!("{values} values are compressed"), || {
+        info(client, "compression_state") == "on" && count(client, "compressed_values") == values
+    });
+}
