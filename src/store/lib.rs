@@ -16,30 +16,30 @@
 //! The files and folders are:
 //!
 //! ```text
-//! shard        one shard: the same hash slots of every logical database
-//! shard_set    sets of shards
-//! table        the entries of one database in one shard, by their handles
-//! key          a key with its slot, shard and hash
-//! local_slot   the number of a slot within its shard
-//! entry        binary format of an entry
-//! stored_string  the forms of a string
-//! maintenance  a worker's background cycle
-//! recovery     clears a shard after a panic
-//! cpu          prefetching and SIMD
+//! shard         one shard: the same hash slots of every logical database
+//! shard_set     sets of shards
+//! table         the entries of one database in one shard, by their handles
+//! key           a key with its slot, shard and hash
+//! local_slot    the number of a slot within its shard
+//! entry         binary format of an entry
+//! stored_string the forms of a string
+//! maintenance   a worker's background cycle
+//! recovery      clears a shard after a panic
+//! cpu           prefetching and SIMD
 //!
-//! keyspace/    all shards behind their locks, the memory limit, and the shard to evict from
-//! db/          one database in one shard: reads and writes of keys, which keep all its parts consistent
-//! index/       key → entry, cache tag → entries, SCAN, PURGE and batched prefetching
-//! value/       the data types: lists, sets, sorted sets, hashes and streams
-//! attributes/  the format of stale window, cache tags and cost of the load
-//! compression/ compressed strings, and the training of their dictionaries
-//! memory/      allocation, defragmentation and maxmemory
-//! expiry/      expirations of keys and hash fields
-//! eviction/    policies and S3-FIFO
-//! curve/       the hit ratio with more or less memory, from simulations of the policy
-//! observe/     WATCH, blocked clients, keyspace events, client-side caching and fill leases
-//! transfer/    copies of slots and the log of their changes, for migration and replication
-//! capture/     snapshots: the keys as RDB records, while clients write
+//! keyspace/     all shards behind their locks, the memory limit, and the shard to evict from
+//! db/           one database in one shard: reads and writes of keys, which keep all its parts consistent
+//! index/        key → entry, cache tag → entries, SCAN, PURGE and batched prefetching
+//! value/        the data types: lists, sets, sorted sets, hashes and streams
+//! attributes/   the format of stale window, cache tags and cost of the load
+//! compression/  compressed strings, and the training of their dictionaries
+//! memory/       allocation, defragmentation and maxmemory
+//! expiry/       expirations of keys and hash fields
+//! eviction/     policies and S3-FIFO
+//! curve/        the hit ratio with more or less memory, from simulations of the policy
+//! observe/      WATCH, blocked clients, keyspace events, client-side caching and fill leases
+//! transfer/     copies of slots and the log of their changes, for migration and replication
+//! capture/      snapshots: the keys as RDB records, while clients write
 //! ```
 #![warn(unreachable_pub)]
 

@@ -99,7 +99,7 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
     };
     let mut dictionary = vec![0_u8; DICTIONARY_BYTES];
     // SAFETY: The function writes at most the given length of `dictionary`. It reads `count` lengths and as many bytes as
-    // these add up to, which `Values::push` guarantees. It keeps no pointer. The fuzz target `dictionary` runs it.
+    // these add up to, which `Values::push` guarantees. It keeps no pointer. The fuzz target `training` runs it.
     let length = checked(unsafe {
         zstd_sys::ZDICT_optimizeTrainFromBuffer_fastCover(
             dictionary.as_mut_ptr().cast(),
