@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::db::Db;
 use super::key::ShardMap;
-use crate::compression::control::ShardCompression;
+use crate::compression::shared::ShardCompression;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;

@@ -4,8 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::compression::Frame;
-use crate::compression::frames::Frames;
+use crate::compression::frames::{Frame, Frames};
 use crate::entry::{self, EntryKind};
 use crate::memory::object::ObjectTable;
 use crate::value::Value;

@@ -45,12 +45,18 @@ const NO_PARAMETERS: &[&str] = &[
     "x-environment",
 ];
 /// Flags of other programs.
-const NO_FLAGS: [&str; 1] = ["--force-conflicts"];
+const NO_FLAGS: [&str; 3] = ["--force-conflicts", "--keep", "--corpora"];
 /// Names that look like metrics.
 const NO_METRICS: [&str; 1] = ["larder_version"];
 /// Names that look like variables for parameters.
-const NO_PARAMETER_VARIABLES: [&str; 5] =
-    ["LARDER_", "LARDER_CONFIG", "LARDER_CPUS", "LARDER_MEMORY", "LARDER_METRICS_SERVICE_HOST"];
+const NO_PARAMETER_VARIABLES: [&str; 6] = [
+    "LARDER_",
+    "LARDER_TEST_COMPRESS",
+    "LARDER_CONFIG",
+    "LARDER_CPUS",
+    "LARDER_MEMORY",
+    "LARDER_METRICS_SERVICE_HOST",
+];
 
 // ---- generated tables ------------------------------------------------------------------------------------------
 

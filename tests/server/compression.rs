@@ -150,7 +150,10 @@ fn memory_usage_does_not_confirm_a_guessed_token() {
     let mut plain = plain.connect();
     for number in (0..FEW).step_by(40) {
         let [plain_bytes, _] = guess(&mut plain, number);
-        assert_eq!(guess(&mut guest, number), [plain_bytes; 2], "session {number}");
+        let [right, wrong] = guess(&mut guest, number);
+        assert_eq!(right, wrong, "session {number}");
+        // A plain entry may lie in a cell that is a sixteenth too large.
+        assert!((right..=right + right / 16).contains(&plain_bytes), "{right} and {plain_bytes} bytes");
     }
 }
 

@@ -233,7 +233,7 @@ pub(crate) fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: 
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
 }
 
-/// The user for whom the session's commands run; `None` if there is no restriction.
+/// The user whose permissions apply to the session's commands; `None` if there is no restriction.
 fn acting_user(hub: &Hub, session: &Session) -> Option<Arc<User>> {
     match script_user(session) {
         Some(name) => Some(hub.security.users.get(name).unwrap_or_default()),

@@ -46,10 +46,17 @@ pub fn report() -> String {
 /// Time until freed pages return to the system, unless `MALLOC_CONF` sets one. At a limit of 256 MB with values of
 /// mixed sizes, resident memory is 1.11 times the limit; with the compiled-in second it is up to 1.15 times.
 const FREED_PAGES_MS: isize = 100;
+/// The same while there is much room. With the shorter time, an overwritten value of 4 MB causes ten times as many page faults.
+const LATE_PAGES_MS: isize = 2_000;
+/// The same for the arena of [`keep_freed_pages_of_thread`].
+const KEPT_PAGES_MS: isize = 10_000;
 
 /// When freed pages return to the system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PageRelease {
+    /// After `LATE_PAGES_MS`.
+    #[default]
+    Late,
     /// After `FREED_PAGES_MS`, so that the next allocations can reuse them.
     Delayed,
     /// At once. Each large allocation then causes page faults.
@@ -58,13 +65,20 @@ pub enum PageRelease {
 
 /// Sets when freed pages return to the system, unless `MALLOC_CONF` is set.
 pub fn set_page_release(release: PageRelease) {
-    let decay_ms = if release == PageRelease::Delayed { FREED_PAGES_MS } else { 0 };
+    let decay_ms = match release {
+        PageRelease::Late => LATE_PAGES_MS,
+        PageRelease::Delayed => FREED_PAGES_MS,
+        PageRelease::Immediate => 0,
+    };
     if std::env::var_os(OS.allocator_variable()).is_some() {
         return;
     }
     let arenas = 0..arenas::narenas::read().unwrap_or(0);
     let names = arenas.map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
     for name in names.chain(["arenas.dirty_decay_ms\0".to_owned()]) {
+        if matches!(Access::<isize>::read(name.name()), Ok(KEPT_PAGES_MS)) {
+            continue;
+        }
         // Arenas that do not exist yet refuse the setting and use the default on creation.
         let _ = Access::<isize>::write(name.name(), decay_ms);
     }
@@ -73,9 +87,8 @@ pub fn set_page_release(release: PageRelease) {
 /// Gives the calling thread an arena of its own, whose freed pages return to the system slowly. This is for a thread that
 /// holds little memory, but frees large buffers even at rest. Each of them would wake jemalloc's background thread.
 pub fn keep_freed_pages_of_thread() -> tikv_jemalloc_ctl::Result<()> {
-    const DECAY_MS: isize = 10_000;
     let arena: u32 = "arenas.create\0".name().read()?;
-    format!("arena.{arena}.dirty_decay_ms\0").name().write(DECAY_MS)?;
+    format!("arena.{arena}.dirty_decay_ms\0").name().write(KEPT_PAGES_MS)?;
     "thread.arena\0".name().write(arena)
 }
 

@@ -47,6 +47,8 @@ const CLIENTS_RELEASE_DIVISOR: u64 = 64;
 const RESERVED_INITIAL_DIVISOR: u64 = 16;
 /// The store counts as full after an eviction, or when less than this part of `maxmemory` is free.
 const FULL_DIVISOR: u64 = 64;
+/// Freed pages are kept longer while resident memory is below this part of `maxmemory`.
+const TIGHT_DIVISOR: u64 = 2;
 /// Each adjustment adds this part of the excess to the reserve. The whole would evict too many keys, because
 /// evictions release their pages with a delay.
 const GROWTH_DIVISOR: u64 = 4;
@@ -77,8 +79,9 @@ struct LastAdjustment {
     limit_bytes: u64,
     /// Evicted keys since the start.
     evicted: u64,
-    /// Whether freed pages return to the system at once.
-    releases_at_once: bool,
+    /// Whether resident memory was near enough to the limit that freed pages must return soon.
+    is_tight: bool,
+    release: PageRelease,
 }
 
 impl MemoryHeadroom {
@@ -117,11 +120,13 @@ impl MemoryHeadroom {
         let client_bytes = needed_bytes
             .max(recent_bytes - recent_bytes.div_ceil(CLIENTS_RELEASE_DIVISOR))
             .min(client_reserve_bytes(u64::MAX, limit_bytes));
+        let grown_bytes = self.grown_bytes();
+        last.is_tight = limit_bytes != 0 && grown_bytes + ALLOWANCE_BYTES > limit_bytes / TIGHT_DIVISOR;
         self.set_client_bytes(&mut last, client_bytes);
         let kept_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes);
         let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
         // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
-        let grown_bytes = self.grown_bytes() + (client_bytes - needed_bytes);
+        let grown_bytes = grown_bytes + (client_bytes - needed_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
         let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
@@ -174,9 +179,15 @@ impl MemoryHeadroom {
     }
 
     fn set_client_bytes(&self, last: &mut LastAdjustment, bytes: u64) {
-        let is_large = bytes > last.limit_bytes / ALLOWANCE_DIVISOR;
-        if std::mem::replace(&mut last.releases_at_once, is_large) != is_large {
-            set_page_release(if is_large { PageRelease::Immediate } else { PageRelease::Delayed });
+        let release = if bytes > last.limit_bytes / ALLOWANCE_DIVISOR {
+            PageRelease::Immediate
+        } else if last.is_tight {
+            PageRelease::Delayed
+        } else {
+            PageRelease::Late
+        };
+        if std::mem::replace(&mut last.release, release) != release {
+            set_page_release(release);
         }
         self.client_bytes.store(bytes, Ordering::Relaxed);
     }

@@ -14,7 +14,7 @@ use crate::events::action::Cause;
 use crate::scripting::Scripting;
 
 impl Hub {
-    /// Counts the memory that clients share, adjusts the headroom, starts a training that is due, and warns if an import
+    /// Counts the memory that clients share, adjusts the headroom, starts a scheduled training, and warns if an import
     /// causes evictions. Call it from one thread, a few times per second.
     pub fn check_memory(&self) {
         self.keyspace.tick_curve(self.stats.reads(), self.clock.wall_ms());

@@ -28,7 +28,7 @@ pub(crate) struct GainEstimator {
 }
 
 impl GainEstimator {
-    /// The latest result. It starts the next estimate if that is due, and does not wait for it.
+    /// The latest result. It starts the next estimate when its time has come, and does not wait for it.
     pub(crate) fn latest(&mut self, hub: &Hub) -> Gain {
         let config = hub.config.load();
         let limit_bytes = hub.keyspace.limit_bytes();

@@ -7,8 +7,6 @@ use std::sync::Arc;
 
 use super::codec::{BLOCK_HEADER_BYTES, Block, Encoder, PLAIN_BYTES_MAX};
 use super::schedule::Written;
-use super::sweep::SweepCursor;
-use crate::db::NewString;
 use crate::entry::INLINE_KEY_MAX;
 use larder_base::rules::lookup::RuleTable;
 
@@ -55,6 +53,15 @@ impl Candidate<'_> {
     fn class(self) -> usize {
         2 * self.plain.len().max(1).ilog2() as usize + usize::from(self.is_binary)
     }
+}
+
+/// The progress of a database's sweep.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SweepCursor {
+    pub(super) block: usize,
+    pub(super) cell: usize,
+    /// Whether each frame is expanded, to find the damaged ones.
+    pub(super) verifies: bool,
 }
 
 /// The state of one database in one shard; see the module.
@@ -146,11 +153,11 @@ impl Compressor {
 
     /// Whether a new string stays plain without an attempt. If so, its write is counted.
     #[inline(never)]
-    pub(crate) fn leaves_plain(&mut self, key: &[u8], new: NewString<'_>) -> bool {
-        let Some(candidate) = self.candidate(key, new.bytes, new.raw) else { return true };
+    pub(crate) fn leaves_plain(&mut self, key: &[u8], plain: &[u8], is_raw: bool) -> bool {
+        let Some(candidate) = self.candidate(key, plain, is_raw) else { return true };
         let is_skipped = self.skips(candidate);
         if is_skipped {
-            self.count(candidate, new.bytes.len());
+            self.count(candidate, plain.len());
         }
         is_skipped
     }

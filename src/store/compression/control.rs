@@ -1,31 +1,25 @@
-//! The mode and the current dictionary of a keyspace, and the thread that trains.
-//!
-//! Each shard has a copy of the [`Setting`], which it renews under its own lock. The lock of the state comes after those of the
-//! shards, and the turn to train before them.
+//! Trains dictionaries in a thread, brings them to the shards, and sweeps in place of eviction.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tracing::{info, warn};
+use tracing::info;
 
-use super::codec::{self, Dictionary, Encoder, Meter};
-use super::compressor::Setting;
-use super::frames::{DICTIONARIES_MAX, Totals};
+use super::codec::{self, Encoder};
+use super::frames::Totals;
 use super::sample::{Sample, TRAINING_BYTES};
-use super::schedule::{Outcome, Schedule, Written};
+use super::schedule::{Outcome, Written};
+use super::shared::SharedState;
+use super::status::{CompressionStats, Estimate, Mode, State};
 use super::sweep::Sweeper;
 use super::training::{self, VALUES_MIN};
-use super::{CompressionStats, Estimate, Mode, State};
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
-use crate::shard_set::{AtomicShardSet, ShardSet};
+use crate::shard_set::ShardSet;
 use larder_base::clock::thread_cpu_ns;
-use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
-use larder_base::rules::definition::RuleScope;
-use larder_base::rules::lookup::RuleSet;
 use larder_base::text::human_memory;
 
 /// With less data, a dictionary takes more memory than it saves.
@@ -47,63 +41,6 @@ const SHARDS_PER_CONTEXT: usize = 8;
 /// Bytes of a dictionary in [`Mode::Always`].
 const TEST_DICTIONARY_BYTES: usize = 1024;
 
-/// The compression of a keyspace; see the module.
-#[derive(Debug, Default)]
-pub(crate) struct Compression {
-    /// That of the state's setting.
-    version: AtomicU64,
-    /// The shards whose sweep has work. A shard enters and leaves only under its lock.
-    sweeping: AtomicShardSet,
-    /// Whether the cache has become full, and has not had much free memory since. Writers then wait for no training
-    /// and no sweep.
-    is_evicting: AtomicBool,
-    /// Whether the thread "larder-train" runs.
-    has_trainer: AtomicBool,
-    /// Held during a training.
-    turn: Mutex<()>,
-    meter: Arc<Meter>,
-    /// The part of the keyspace's used memory that the dictionaries have.
-    published_bytes: AtomicU64,
-    state: Mutex<SharedState>,
-}
-
-#[derive(Debug, Default)]
-struct SharedState {
-    mode: Mode,
-    setting: Setting,
-    schedule: Schedule,
-    /// The dictionaries by their numbers.
-    dictionaries: [Weak<Dictionary>; DICTIONARIES_MAX],
-    /// Grows when a sample that is being drawn may have values which must not get into a dictionary.
-    epoch: u64,
-    /// The current dictionary may have such values, so the next one replaces it whatever its gain.
-    is_tainted: bool,
-    /// The scopes of all rules and whether they have `COMPRESS no`; empty if none has.
-    rules: Vec<(RuleScope, bool)>,
-    /// The frames of all shards.
-    totals: Totals,
-    trainings: u64,
-    failed_trainings: u64,
-    /// Unix time of the last tick.
-    now_ms: u64,
-}
-
-impl SharedState {
-    fn count_failure(&mut self, reason: &dyn std::fmt::Display) {
-        self.failed_trainings += 1;
-        let effect = if self.setting.encoder.is_some() { "keep their dictionary" } else { "stay plain" };
-        warn!("cannot train a dictionary for compression: {reason}; values {effect} until a later attempt");
-    }
-}
-
-/// The part of a shard in the compression of its keyspace.
-#[derive(Debug, Default)]
-pub(crate) struct ShardCompression {
-    pub(crate) setting: Setting,
-    /// The frames that the keyspace's totals contain.
-    published: Totals,
-}
-
 /// A trained dictionary, and its predicted effect.
 struct Trained {
     content: Vec<u8>,
@@ -121,75 +58,6 @@ struct TrainerGuard(Arc<Keyspace>);
 impl Drop for TrainerGuard {
     fn drop(&mut self) {
         self.0.compression.has_trainer.store(false, Ordering::Release);
-    }
-}
-
-impl Compression {
-    /// The memory of the dictionaries that counts as used.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.published_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Whether a sweep has work.
-    #[inline]
-    pub(crate) fn is_sweeping(&self) -> bool {
-        !self.sweeping.load().is_empty()
-    }
-
-    /// Whether writes must sweep in place of an eviction.
-    #[inline]
-    pub(crate) fn spares_keys(&self) -> bool {
-        !self.is_evicting.load(Ordering::Relaxed) && self.is_sweeping()
-    }
-
-    /// Changes when a dictionary comes or goes, and again at the end of its sweep. The sizes of entries change in between.
-    pub(crate) fn generation(&self) -> u64 {
-        2 * self.version.load(Ordering::Relaxed) + u64::from(self.is_sweeping())
-    }
-
-    fn change_setting(&self, state: &mut SharedState, is_watching: bool, encoder: Option<Arc<Encoder>>) {
-        let version = state.setting.version + 1;
-        state.setting = Setting { version, is_watching, encoder, takes_all: state.mode == Mode::Always };
-        self.version.store(version, Ordering::Release);
-    }
-
-    /// Returns to the state before the first training.
-    fn reset(&self, state: &mut SharedState) {
-        state.epoch += 1;
-        state.is_tainted = false;
-        state.schedule = Schedule::default();
-        if state.setting.is_watching {
-            self.change_setting(state, false, None);
-        }
-    }
-
-    /// Makes a dictionary the current one. Returns false if it cannot be loaded, or if all numbers are in use.
-    fn adopt(&self, state: &mut SharedState, content: &[u8], context_bytes: usize) -> bool {
-        let free = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0);
-        let Some(number) = free else { return false };
-        let Some(encoder) = Encoder::new(content, number as u8, &self.meter, context_bytes) else {
-            return false;
-        };
-        state.dictionaries[number] = Arc::downgrade(&encoder.dictionary);
-        state.is_tainted = false;
-        self.change_setting(state, true, Some(Arc::new(encoder)));
-        true
-    }
-
-    /// Follows a change of the rules, which the databases have already. Keys with a new `COMPRESS no` may be in the dictionary.
-    pub(crate) fn follow_rules(&self, rules: &RuleSet) {
-        let mut scopes: Vec<_> =
-            rules.all().iter().map(|rule| (rule.scope.clone(), rule.options.is_plain)).collect();
-        // Only a rule below one with `COMPRESS no` takes keys away from it.
-        let exempt: Vec<_> = scopes.iter().filter(|(_, is_plain)| *is_plain).cloned().collect();
-        scopes.retain(|(scope, _)| exempt.iter().any(|(outer, _)| scope.prefix.starts_with(&outer.prefix)));
-        let mut state = self.state.lock();
-        if state.rules != scopes {
-            state.rules = scopes;
-            state.epoch += 1;
-            state.is_tainted = state.setting.encoder.is_some();
-            state.schedule = Schedule::default();
-        }
     }
 }
 
@@ -220,7 +88,7 @@ impl Keyspace {
         }
     }
 
-    /// Starts a training in the background if one is due. Call it from one thread, a few times per second, with no lock held.
+    /// Starts a training in the background if the schedule has one. Call it from one thread, a few times per second, with no lock held.
     pub fn tick_compression(self: &Arc<Self>, now_ms: u64) {
         let compression = &self.compression;
         self.publish_dictionary_bytes();
@@ -495,9 +363,12 @@ impl Keyspace {
         lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> bool {
         let mut busy = ShardSet::EMPTY;
+        // A dictionary takes its memory before it saves any, and in a small cache that is more than the share.
+        let tolerated_bytes =
+            self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE + self.compression.bytes().cast_signed();
         for _ in 0..slices {
             // The sweep does not keep up with the writes, or an operator has lowered the limit.
-            if excess_bytes() - wanted_bytes > self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE {
+            if excess_bytes() - wanted_bytes > tolerated_bytes {
                 return false;
             }
             let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {

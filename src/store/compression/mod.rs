@@ -4,7 +4,7 @@
 //! snapshots, records and digests have plain bytes. So no frame from outside reaches the decoder.
 //!
 //! One dictionary is current. When it is replaced, a *sweep* converts the older strings, and each old dictionary is
-//! freed with its last frame. The sweep goes before eviction, and a cache that becomes full waits for a training that is due.
+//! freed with its last frame. The sweep goes before eviction, and a cache that becomes full waits for a needed training.
 //! So all that fitted into one node also fits into another, or into the same one after a restart.
 //!
 //! ```text
@@ -12,7 +12,9 @@
 //! training    makes a dictionary from a sample, without the secrets in it
 //! sample      draws a sample from the store, and predicts the gain of a dictionary
 //! schedule    decides when to train
-//! control     the mode and the current dictionary of a keyspace, and the thread that trains
+//! status      the modes, and the statistics
+//! shared      the mode and the current dictionary of a keyspace
+//! control     trains in a thread, brings new dictionaries to the shards, and sweeps in place of eviction
 //! frames      the format of a compressed entry, and the frames of one database
 //! compressor  decides for each write of one database whether to compress it
 //! sweep       converts the older strings of a database
@@ -20,91 +22,17 @@
 
 pub(crate) mod codec;
 pub(crate) mod compressor;
-pub(crate) mod control;
+mod control;
 pub(crate) mod frames;
 mod sample;
 mod schedule;
+pub(crate) mod shared;
+mod status;
 pub(crate) mod sweep;
 #[cfg(test)]
 mod tests;
 mod training;
 
 pub use self::frames::Frame;
+pub use self::status::{CompressionStats, Estimate, Mode, State};
 pub use self::training::train_and_check;
-
-/// When strings are compressed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// New strings stay plain. Compressed ones are not expanded.
-    #[default]
-    No,
-    /// From the time at which half of the limit is used.
-    Auto,
-    /// From the time at which there are enough strings for a dictionary.
-    Yes,
-    /// For tests: every string is compressed, even if it grows, and each tick makes another dictionary.
-    Always,
-}
-
-/// The present activity of compression.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum State {
-    #[default]
-    Off,
-    /// There is no dictionary, because the cache has much room or its values do not shrink.
-    Waiting,
-    Training,
-    Sweeping,
-    On,
-}
-
-impl State {
-    /// The name in INFO.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Waiting => "waiting",
-            Self::Training => "training",
-            Self::Sweeping => "sweeping",
-            Self::On => "on",
-        }
-    }
-}
-
-/// The statistics of a keyspace, including the copies of other nodes' keys.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CompressionStats {
-    pub state: State,
-    /// Number of the strings that are compressed now.
-    pub values: u64,
-    /// Their length.
-    pub plain_bytes: u64,
-    /// The length of their frames.
-    pub stored_bytes: u64,
-    pub dictionaries: u64,
-    /// Memory of the dictionaries and of the threads' contexts. It is a part of the used memory.
-    pub dictionary_bytes: u64,
-    /// Trainings since the start, whatever their result.
-    pub trainings: u64,
-    pub failed_trainings: u64,
-    /// CPU time since the start. That of compression and expansion is estimated from a sample.
-    pub cpu_ns: u64,
-    /// Attempts to expand a frame that have failed.
-    pub unreadable_values: u64,
-}
-
-impl CompressionStats {
-    /// The memory that the strings would take in addition if they were plain.
-    pub fn saved_bytes(&self) -> u64 {
-        self.plain_bytes.saturating_sub(self.stored_bytes)
-    }
-}
-
-/// The predicted effect of a new dictionary.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Estimate {
-    /// The memory of all keys now.
-    pub used_bytes: u64,
-    /// The part of it that would become free, less the memory of the dictionary.
-    pub saved_bytes: u64,
-}

@@ -147,7 +147,7 @@ mod tests {
 
     const USED_BYTES: u64 = 8000;
 
-    /// Writes one window in each second, trains when that is due, and returns the seconds in which it was.
+    /// Writes one window in each second, trains when the schedule says so, and returns the seconds of the trainings.
     fn trainings(
         seconds: u64,
         plain_bytes: impl Fn(u64) -> u64,

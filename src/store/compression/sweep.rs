@@ -7,6 +7,7 @@
 
 use std::sync::atomic::Ordering;
 
+use super::compressor::SweepCursor;
 use crate::db::compress::NewFrame;
 use crate::db::{Db, StoredString};
 use crate::entry;
@@ -16,15 +17,6 @@ use crate::memory::arena::Handle;
 const SLICE_BYTES: usize = 4096;
 /// An entry that needs no conversion counts as this many bytes.
 const VISIT_BYTES: usize = 16;
-
-/// The progress of a database's sweep.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SweepCursor {
-    block: usize,
-    cell: usize,
-    /// Whether each frame is expanded, to find the damaged ones.
-    verifies: bool,
-}
 
 /// Sweeps a database.
 pub(crate) struct Sweeper<'a> {

@@ -3,10 +3,10 @@
 //! A dictionary consists of pieces of the sample. A client that can measure the size of its own values could therefore test guesses
 //! at the secrets of others. So all bytes that only a few values of the sample have are erased.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use ahash::RandomState;
+use hashbrown::HashTable;
 use zstd_safe::zstd_sys::{self, ZDICT_fastCover_params_t, ZDICT_params_t};
 
 use super::codec::{Encoder, LEVEL, PLAIN_BYTES_MAX};
@@ -131,22 +131,27 @@ fn runs(bytes: &[u8]) -> impl Iterator<Item = u64> {
 
 /// Overwrites each byte with 0 that lies in no run which [`SHARING_VALUES_MIN`] values have.
 fn erase_rare_bytes(content: &mut [u8], values: &Values) {
-    let mut sharers: HashMap<u64, Sharers, RandomState> = HashMap::default();
-    for run in runs(content) {
-        sharers.insert(run, Sharers::default());
+    // The table has only the first position of each run. A map from runs would take 2 MB, which a small cache has no room for.
+    let hasher = RandomState::new();
+    let run_at = |position: &u16| runs(&content[usize::from(*position)..]).next().unwrap_or(0);
+    let mut positions = HashTable::with_capacity(content.len());
+    for (position, run) in (0..=u16::MAX).zip(runs(content)) {
+        let hash_of = |other: &u16| hasher.hash_one(run_at(other));
+        positions.entry(hasher.hash_one(run), |other| run_at(other) == run, hash_of).or_insert(position);
     }
+    let position_of = |run: u64| positions.find(hasher.hash_one(run), |other| run_at(other) == run).copied();
+    let mut sharers = vec![Sharers::default(); content.len()];
     for (number, value) in (1..).zip(values.iter()) {
-        for run in runs(value) {
-            if let Some(sharers) = sharers.get_mut(&run)
-                && sharers.last != number
-            {
+        for position in runs(value).filter_map(position_of) {
+            let sharers = &mut sharers[usize::from(position)];
+            if sharers.last != number {
                 *sharers = Sharers { count: sharers.count.saturating_add(1), last: number };
             }
         }
     }
     let mut is_kept = vec![false; content.len()];
     for (at, run) in runs(content).enumerate() {
-        if sharers[&run].count >= SHARING_VALUES_MIN {
+        if position_of(run).is_some_and(|first| sharers[usize::from(first)].count >= SHARING_VALUES_MIN) {
             is_kept[at..at + RUN_BYTES].fill(true);
         }
     }

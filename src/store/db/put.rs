@@ -185,7 +185,9 @@ impl Db {
         if !is_plain || !fits || is_captured {
             return false;
         }
-        if self.compressor.concerns(new.bytes.len()) && !self.compressor.leaves_plain(key.bytes, new) {
+        if self.compressor.concerns(new.bytes.len())
+            && !self.compressor.leaves_plain(key.bytes, new.bytes, new.raw)
+        {
             return false;
         }
         entry::write(cell, &content, origin_ms);

@@ -28,7 +28,7 @@ use super::db::Db;
 use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use super::shard_set::{AtomicShardSet, ShardSet};
-use crate::compression::control::Compression;
+use crate::compression::shared::Compression;
 use crate::curve::Curve;
 use crate::eviction::policy::Policy;
 use crate::eviction::state::PinnedTotal;

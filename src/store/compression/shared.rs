@@ -1,0 +1,150 @@
+//! The mode and the current dictionary of a keyspace.
+//!
+//! Each shard has a copy of the [`Setting`], which it renews under its own lock. The lock of the state comes after those of the
+//! shards, and the turn to train before them.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use tracing::warn;
+
+use super::codec::{Dictionary, Encoder, Meter};
+use super::compressor::Setting;
+use super::frames::{DICTIONARIES_MAX, Totals};
+use super::schedule::Schedule;
+use super::status::Mode;
+use crate::shard_set::AtomicShardSet;
+use larder_base::lock::Mutex;
+use larder_base::rules::definition::RuleScope;
+use larder_base::rules::lookup::RuleSet;
+
+/// The compression of a keyspace; see the module.
+#[derive(Debug, Default)]
+pub(crate) struct Compression {
+    /// That of the state's setting.
+    pub(super) version: AtomicU64,
+    /// The shards whose sweep has work. A shard enters and leaves only under its lock.
+    pub(super) sweeping: AtomicShardSet,
+    /// Whether the cache has become full, and has not had much free memory since. Writers then wait for no training
+    /// and no sweep.
+    pub(super) is_evicting: AtomicBool,
+    /// Whether the thread "larder-train" runs.
+    pub(super) has_trainer: AtomicBool,
+    /// Held during a training.
+    pub(super) turn: Mutex<()>,
+    pub(super) meter: Arc<Meter>,
+    /// The part of the keyspace's used memory that the dictionaries have.
+    pub(super) published_bytes: AtomicU64,
+    pub(super) state: Mutex<SharedState>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SharedState {
+    pub(super) mode: Mode,
+    pub(super) setting: Setting,
+    pub(super) schedule: Schedule,
+    /// The dictionaries by their numbers.
+    pub(super) dictionaries: [Weak<Dictionary>; DICTIONARIES_MAX],
+    /// Grows when a sample that is being drawn may have values which must not get into a dictionary.
+    pub(super) epoch: u64,
+    /// The current dictionary may have such values, so the next one replaces it whatever its gain.
+    pub(super) is_tainted: bool,
+    /// The scopes of all rules and whether they have `COMPRESS no`; empty if none has.
+    rules: Vec<(RuleScope, bool)>,
+    /// The frames of all shards.
+    pub(super) totals: Totals,
+    pub(super) trainings: u64,
+    pub(super) failed_trainings: u64,
+    /// Unix time of the last tick.
+    pub(super) now_ms: u64,
+}
+
+impl SharedState {
+    pub(super) fn count_failure(&mut self, reason: &dyn std::fmt::Display) {
+        self.failed_trainings += 1;
+        let effect = if self.setting.encoder.is_some() { "keep their dictionary" } else { "stay plain" };
+        warn!("cannot train a dictionary for compression: {reason}; values {effect} until a later attempt");
+    }
+}
+
+/// The part of a shard in the compression of its keyspace.
+#[derive(Debug, Default)]
+pub(crate) struct ShardCompression {
+    pub(crate) setting: Setting,
+    /// The frames that the keyspace's totals contain.
+    pub(super) published: Totals,
+}
+
+impl Compression {
+    /// The memory of the dictionaries that counts as used.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.published_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a sweep has work.
+    #[inline]
+    pub(crate) fn is_sweeping(&self) -> bool {
+        !self.sweeping.load().is_empty()
+    }
+
+    /// Whether writes must sweep in place of an eviction.
+    #[inline]
+    pub(crate) fn spares_keys(&self) -> bool {
+        !self.is_evicting.load(Ordering::Relaxed) && self.is_sweeping()
+    }
+
+    /// Changes when a dictionary comes or goes, and again at the end of its sweep. The sizes of entries change in between.
+    pub(crate) fn generation(&self) -> u64 {
+        2 * self.version.load(Ordering::Relaxed) + u64::from(self.is_sweeping())
+    }
+
+    pub(super) fn change_setting(
+        &self,
+        state: &mut SharedState,
+        is_watching: bool,
+        encoder: Option<Arc<Encoder>>,
+    ) {
+        let version = state.setting.version + 1;
+        state.setting = Setting { version, is_watching, encoder, takes_all: state.mode == Mode::Always };
+        self.version.store(version, Ordering::Release);
+    }
+
+    /// Returns to the state before the first training.
+    pub(super) fn reset(&self, state: &mut SharedState) {
+        state.epoch += 1;
+        state.is_tainted = false;
+        state.schedule = Schedule::default();
+        if state.setting.is_watching {
+            self.change_setting(state, false, None);
+        }
+    }
+
+    /// Makes a dictionary the current one. Returns false if it cannot be loaded, or if all numbers are in use.
+    pub(super) fn adopt(&self, state: &mut SharedState, content: &[u8], context_bytes: usize) -> bool {
+        let free = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0);
+        let Some(number) = free else { return false };
+        let Some(encoder) = Encoder::new(content, number as u8, &self.meter, context_bytes) else {
+            return false;
+        };
+        state.dictionaries[number] = Arc::downgrade(&encoder.dictionary);
+        state.is_tainted = false;
+        self.change_setting(state, true, Some(Arc::new(encoder)));
+        true
+    }
+
+    /// Follows a change of the rules, which the databases have already. Keys with a new `COMPRESS no` may be in the dictionary.
+    pub(crate) fn follow_rules(&self, rules: &RuleSet) {
+        let mut scopes: Vec<_> =
+            rules.all().iter().map(|rule| (rule.scope.clone(), rule.options.is_plain)).collect();
+        // Only a rule below one with `COMPRESS no` takes keys away from it.
+        let exempt: Vec<_> = scopes.iter().filter(|(_, is_plain)| *is_plain).cloned().collect();
+        scopes.retain(|(scope, _)| exempt.iter().any(|(outer, _)| scope.prefix.starts_with(&outer.prefix)));
+        let mut state = self.state.lock();
+        if state.rules != scopes {
+            state.rules = scopes;
+            state.epoch += 1;
+            state.is_tainted = state.setting.encoder.is_some();
+            state.schedule = Schedule::default();
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The mode of compression, and its reports.
+
+/// When strings are compressed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// New strings stay plain. Compressed ones are not expanded.
+    #[default]
+    No,
+    /// From the time at which half of the limit is used.
+    Auto,
+    /// From the time at which there are enough strings for a dictionary.
+    Yes,
+    /// For tests: every string is compressed, even if it grows, and each tick makes another dictionary.
+    Always,
+}
+
+/// The present activity of compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    #[default]
+    Off,
+    /// There is no dictionary, because the cache has much room or its values do not shrink.
+    Waiting,
+    Training,
+    Sweeping,
+    On,
+}
+
+impl State {
+    /// The name in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Waiting => "waiting",
+            Self::Training => "training",
+            Self::Sweeping => "sweeping",
+            Self::On => "on",
+        }
+    }
+}
+
+/// The statistics of a keyspace, including the copies of other nodes' keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompressionStats {
+    pub state: State,
+    /// Number of the strings that are compressed now.
+    pub values: u64,
+    /// Their length.
+    pub plain_bytes: u64,
+    /// The length of their frames.
+    pub stored_bytes: u64,
+    pub dictionaries: u64,
+    /// Memory of the dictionaries and of the threads' contexts. It is a part of the used memory.
+    pub dictionary_bytes: u64,
+    /// Trainings since the start, whatever their result.
+    pub trainings: u64,
+    pub failed_trainings: u64,
+    /// CPU time since the start. That of compression and expansion is estimated from a sample.
+    pub cpu_ns: u64,
+    /// Attempts to expand a frame that have failed.
+    pub unreadable_values: u64,
+}
+
+impl CompressionStats {
+    /// The memory that the strings would take in addition if they were plain.
+    pub fn saved_bytes(&self) -> u64 {
+        self.plain_bytes.saturating_sub(self.stored_bytes)
+    }
+}
+
+/// The predicted effect of a new dictionary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Estimate {
+    /// The memory of all keys now.
+    pub used_bytes: u64,
+    /// The part of it that would become free, less the memory of the dictionary.
+    pub saved_bytes: u64,
+}
