@@ -31,6 +31,9 @@ use larder_store::keyspace::Keyspace;
 const ALLOWANCE_DIVISOR: u64 = 32;
 /// and by this constant.
 const ALLOWANCE_BYTES: u64 = 4 << 20;
+/// The same two allowances after a rebalance.
+const REBALANCE_DIVISOR: u64 = 8;
+const REBALANCE_BYTES: u64 = 16 << 20;
 /// The first adjustments measure the memory of the empty server. The first one precedes the start of the workers.
 const BASELINE_ADJUSTMENTS: u64 = 2;
 /// The server counts as empty while its data and clients have less memory than this.
@@ -134,7 +137,11 @@ impl MemoryHeadroom {
             keyspace.set_rebalanced(false);
         }
         let is_full = evicted > 0 || free_bytes < limit_bytes / FULL_DIVISOR;
-        let next_bytes = next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full);
+        let next_bytes = if keyspace.is_rebalanced() {
+            reserved_bytes_after_rebalance(before_bytes, grown_bytes, limit_bytes)
+        } else {
+            next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full)
+        };
         keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes);
         evicted
     }
@@ -214,11 +221,20 @@ fn next_reserved_bytes(reserved_bytes: u64, grown_bytes: u64, limit_bytes: u64, 
     (reserved_bytes + rise).saturating_sub(fall).min(limit_bytes / RESERVED_MAX_DIVISOR)
 }
 
+/// As [`next_reserved_bytes`], between a change of the slot table and the next eviction. The keys of a full cluster must
+/// fit again: a new node releases its initial reserve, and the memory that moves and copies take for a while causes none.
+fn reserved_bytes_after_rebalance(reserved_bytes: u64, grown_bytes: u64, limit_bytes: u64) -> u64 {
+    let next_bytes = next_reserved_bytes(reserved_bytes, grown_bytes, limit_bytes, true);
+    let allowance_bytes = limit_bytes / REBALANCE_DIVISOR + REBALANCE_BYTES;
+    let is_tolerable = grown_bytes <= limit_bytes.saturating_add(allowance_bytes);
+    if is_tolerable { next_bytes.min(reserved_bytes) } else { next_bytes }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{
         ALLOWANCE_BYTES, ALLOWANCE_DIVISOR, LIMIT_MIN_BYTES, RESERVED_INITIAL_DIVISOR, RESERVED_MAX_DIVISOR,
-        next_reserved_bytes,
+        next_reserved_bytes, reserved_bytes_after_rebalance,
     };
 
     const LIMIT_BYTES: u64 = 256 << 20;
@@ -260,6 +276,16 @@ mod tests {
         assert_eq!(next_reserved_bytes(u64::MAX / 4, u64::MAX / 2, 300 << 10, false), 0);
         assert_eq!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES - 1, false), 0);
         assert!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES, false) > 1000);
+    }
+
+    #[test]
+    fn only_a_large_growth_raises_the_reserve_after_a_rebalance() {
+        let next = |reserved_bytes, percent| {
+            reserved_bytes_after_rebalance(reserved_bytes, LIMIT_BYTES * percent / 100, LIMIT_BYTES)
+        };
+        assert_eq!(next(LIMIT_BYTES / RESERVED_INITIAL_DIVISOR, 0), 0);
+        assert_eq!(next(1000, 115), 1000);
+        assert!(next(1000, 125) > 1000);
     }
 
     #[test]

@@ -123,7 +123,8 @@ impl Keyspace {
         self.roles.is_rebalanced.store(is_rebalanced, Ordering::Relaxed);
     }
 
-    fn is_rebalanced(&self) -> bool {
+    /// See [`Self::set_rebalanced`].
+    pub fn is_rebalanced(&self) -> bool {
         self.roles.is_rebalanced.load(Ordering::Relaxed)
     }
 
