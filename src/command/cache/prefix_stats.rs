@@ -140,7 +140,8 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
             row.keys += entry.weight;
             row.bytes += entry.weight * bytes;
             if shows_stored {
-                row.plain_bytes += entry.weight * entry.plain_bytes;
+                // The plain size lacks the unused end of the cell, which a plain entry has, too.
+                row.plain_bytes += entry.weight * entry.plain_bytes.max(bytes);
             }
             if may_read(entry.key) {
                 row.offer_largest(entry.key, bytes);
