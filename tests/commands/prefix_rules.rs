@@ -97,7 +97,7 @@ fn the_number_of_rules_is_bounded() {
 fn sources(client: &mut Client) -> Vec<String> {
     let describe = |rule: &Frame| {
         let pairs = rule.pairs();
-        format!("{} {}", pairs[0].1, pairs[8].1.text())
+        format!("{} {}", pairs[0].1, pairs[9].1.text())
     };
     client.line("PREFIX LIST").items().iter().map(describe).collect()
 }
