@@ -2,10 +2,11 @@
 
 use std::fs::{File, read_to_string};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, MemfdFlags, fadvise, memfd_create};
+use rustix::fs::{Advice, MemfdFlags, OFlags, fadvise, fcntl_getfl, fcntl_setfl, memfd_create};
 use rustix::time::ClockId;
 use socket2::Socket;
 
@@ -70,6 +71,21 @@ impl OperatingSystem for Linux {
 
     fn drop_cached_pages(&self, file: &File) {
         let _ = fadvise(file, 0, None, Advice::DontNeed);
+    }
+
+    fn bypass_cache(&self, file: &File) -> bool {
+        #[repr(align(4096))]
+        struct Block([u8; 4096]);
+
+        let Ok(flags) = fcntl_getfl(file) else { return false };
+        let mut block = Block([0; 4096]);
+        // Some file systems accept the flag, and then refuse the reads.
+        if fcntl_setfl(file, flags | OFlags::DIRECT).is_ok() && file.read_at(&mut block.0, 0).is_ok() {
+            return true;
+        }
+        let _ = fcntl_setfl(file, flags);
+        let _ = fadvise(file, 0, None, Advice::Random);
+        false
     }
 
     fn retransmit_evenly(&self, socket: &Socket) {
