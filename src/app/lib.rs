@@ -1,11 +1,13 @@
 //! Composes the server from the other crates and runs it.
 //!
 //! - [`cluster`]: starts the cluster node, and keeps its files in `dir`
+//! - `flash`: opens the flash tier
 //! - `security`: loads users and certificates, and reloads them
 //! - `systemd`: tells systemd when the server is ready, and what it waits for
 #![warn(unreachable_pub)]
 
 mod cluster;
+mod flash;
 mod security;
 mod systemd;
 
@@ -77,6 +79,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     hub.persistence.status().upgrade = inherited.failure.or(refused).map(Err);
     hub.persistence.status().is_upgraded = inherited.users.is_some();
     let config = hub.config.load();
+    flash::open(&hub, &config)?;
     rule_sources::load(&hub, inherited.rules)?;
     let reload = security::start(&hub, inherited.users)?;
     // The request fails if one is pending, or if there is nothing to reload.

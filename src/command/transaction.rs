@@ -23,6 +23,7 @@ use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::growth;
+use crate::dispatch::locks::cold_values;
 use crate::dispatch::route;
 use crate::dispatch::{locks, run};
 use crate::scripting::flags::declares_no_writes;
@@ -184,6 +185,9 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     let changes_all_keys =
         transaction.queue.iter().any(|(command, _)| route::changes_all_slots(command, cx.session.db));
     locks::recheck_ownership(cx, changes_all_keys)?;
+    if cx.worker.has_flash {
+        cold_values::install(cx, transaction.queue.iter().map(|(command, args)| (*command, args.as_args())))?;
+    }
     run_commands(cx, transaction)
 }
 

@@ -238,6 +238,16 @@ parameters! {
         /// Bytes per second of a background snapshot, so that clients do not notice it; 0 for no limit.
         save_max_rate: u64 = Param::memory("save-max-rate", 0, SIZE_MAX, "100mb").mutable();
     }
+    "Flash tier" {
+        /// Size of a file that keeps long strings which would be evicted; 0 for none. It needs a local SSD, and a single server.
+        flash_size: u64 = Param::memory("flash-size", 0, SIZE_MAX, "0");
+        /// Directory of that file; empty for `dir`.
+        flash_dir: String = Param::plain("flash-dir", "");
+        /// Bytes that may be written to that file in a day, which bounds the wear of the disk; 0 for twice `flash-size`.
+        flash_daily_writes: u64 = Param::memory("flash-daily-writes", 0, SIZE_MAX, "0").mutable();
+        /// For tests of the flash tier: each command spills the strings of its keys.
+        debug_spill_all: bool = Param::plain("debug-spill-all", "no").unlisted();
+    }
     "Replication from Redis" {
         /// Host and port of a Redis or Valkey that a single server replicates from its start; empty for none.
         replicaof: HostAndPort = Param::plain("replicaof", "").alias(&["slaveof"]).many();

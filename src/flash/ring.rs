@@ -29,7 +29,7 @@ const BUFFERED_DIVISOR: u64 = 4;
 const LOST_RANGES_MAX: usize = 256;
 
 /// The place and the identity of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Location {
     /// It is below 2^56, and only grows within a run.
     pub position: u64,

@@ -3,6 +3,7 @@
 //! Larder's own files are verified section by section. Those of other programs have one checksum, so they are read
 //! twice: no key of a damaged one can be trusted. A load never fails. Its summary names all keys that it left out.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,20 +15,22 @@ use std::time::Duration;
 use crate::save::NODE_FIELD;
 use larder_base::crc64::continue_crc64;
 use larder_base::format::UnknownLevel;
-use larder_base::lock::Mutex;
+use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::SLOT_COUNT;
 use larder_cluster::saved_node::SavedNode;
 use larder_command::data::access::thresholds;
 use larder_command::import_client::ImportClient;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::LoadStatus;
-use larder_rdb::item::{Format, FormatError, HEADER_BYTES, Item, KeyRecord};
+use larder_rdb::item::{self, Format, FormatError, HEADER_BYTES, Item, KeyRecord};
 use larder_rdb::reader::{Batch, BatchReader, ReadError};
 use larder_rdb::section::{self, Section, SectionReader, Trailer};
 use larder_rdb::skipped::SkippedKeys;
 use larder_resp::args::OwnedArgs;
+use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
 use larder_store::db::put::NewValue;
+use larder_store::flash::restart::StubLoader;
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, RdbReader, kind};
 
@@ -85,6 +88,7 @@ struct Loader<'a> {
     parts: Mutex<Option<(Parts<'a>, u64)>>,
     order: Mutex<LoadOrder>,
     loaded: Mutex<Loaded>,
+    stubs: RwLock<StubLoader>,
 }
 
 /// Parts end in any order. A slot counts as loaded when all parts up to its last one have ended.
@@ -114,6 +118,9 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     if hub.cluster.is_enabled() && !is_own {
         return Loaded { is_outdated: true, ..Loaded::default() };
     }
+    if !is_own {
+        hub.keyspace.start_flash();
+    }
     let loader = Loader {
         hub,
         thresholds: thresholds(&config),
@@ -121,8 +128,11 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         parts: Mutex::new(Some((parts, 0))),
         order: Mutex::new(LoadOrder { logged_ms: hub.clock.wall_ms(), ..LoadOrder::default() }),
         loaded: Mutex::default(),
+        stubs: RwLock::default(),
     };
+    // The first section may have the checkpoint of the flash tier, which must come before any spill.
     loader.load_next();
+    hub.keyspace.start_flash();
     if hub.cluster.is_enabled() && loader.loaded.lock().node.is_none() {
         return Loaded { is_outdated: true, ..loader.loaded.into_inner() };
     }
@@ -252,15 +262,24 @@ impl Loader<'_> {
             skip("no room within maxmemory", refused);
         };
         for item in batch.items() {
+            let (item, is_stub) = match item {
+                Ok((db, Item::Aux(name, Cow::Borrowed(record)))) if *name == *COLD_KEY_FIELD => {
+                    (item::parse(record, Format::OWN).map(|(key, _)| (db, key)), true)
+                }
+                item => (item, false),
+            };
             match item {
                 Ok((db, Item::Key(_))) if db >= self.databases => skip(&format!("database {db}"), 1),
                 Ok((_, Item::Key(key))) if key.meta.has_expired(now_ms) => {
                     counts.expired_keys += 1;
                 }
                 Ok((db, Item::Key(key))) => {
-                    let Some(key) = self.decode(db as usize, key) else {
-                        skip("invalid value", 1);
-                        continue;
+                    let key = match self.decode(db as usize, key, is_stub) {
+                        Ok(key) => key,
+                        Err(reason) => {
+                            skip(reason, 1);
+                            continue;
+                        }
                     };
                     let map = keyspace.map_of(key.db);
                     let shard = map.shard_of(map.slot_of(&key.name));
@@ -282,6 +301,7 @@ impl Loader<'_> {
                         Err(level) => self.loaded.lock().unknown_level = Some(level),
                     }
                 }
+                Ok((_, Item::Aux(name, value))) => self.stubs.write().add_field(keyspace, &name, &value),
                 Ok(_) => {}
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),
             }
@@ -293,12 +313,18 @@ impl Loader<'_> {
         counts
     }
 
-    fn decode<'k>(&self, db: usize, key: KeyRecord<'k>) -> Option<LoadedKey<'k>> {
+    /// The error is the reason why the key is skipped.
+    fn decode<'k>(&self, db: usize, key: KeyRecord<'k>, is_stub: bool) -> Result<LoadedKey<'k>, &'static str> {
+        let invalid = |_| "invalid value";
         let value = match key.kind {
-            kind::STRING => NewValue::String(RdbReader::new(key.body).string().ok()?),
-            kind => NewValue::Decoded(rdb::decode_body(kind, key.body, &self.thresholds).ok()?),
+            kind::STRING if is_stub => {
+                let stub = RdbReader::new(key.body).string().map_err(invalid)?;
+                NewValue::Cold(Box::new(self.stubs.read().value(&self.hub.keyspace, &key.name, &stub)?))
+            }
+            kind::STRING => NewValue::String(RdbReader::new(key.body).string().map_err(invalid)?),
+            kind => NewValue::Decoded(rdb::decode_body(kind, key.body, &self.thresholds).map_err(invalid)?),
         };
-        Some(LoadedKey { db, name: key.name, meta: key.meta, value })
+        Ok(LoadedKey { db, name: key.name, meta: key.meta, value })
     }
 
     /// Records the end of a part, with its trailer if it is an intact section.

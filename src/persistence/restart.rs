@@ -190,6 +190,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
 
 /// Serves all keys. A cluster node must have started, so that it knows which of them are copies.
 pub fn end_load(hub: &Hub) {
+    hub.keyspace.start_flash();
     hub.keyspace.end_restore();
     hub.persistence.set(Restriction::Loading, false);
 }
@@ -231,6 +232,9 @@ pub fn end(
     }
     let listeners = wait_for_clients();
     jobs.stop();
+    if saves() {
+        hub.keyspace.close_flash();
+    }
     let ending = hub.persistence.status().ending;
     let Ending::Upgrade { through_memory, .. } = ending else { return save_file() };
     let mut in_memory = None;

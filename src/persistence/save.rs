@@ -8,6 +8,7 @@ use std::time::Duration;
 use larder_base::clock::thread_cpu_ns;
 use larder_base::cpu_yield::yield_cpu;
 use larder_base::rng::Rng;
+use larder_base::text::counted;
 use larder_base::version;
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
@@ -16,8 +17,10 @@ use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;
+use larder_store::capture::cold_keys::ColdKeys;
 use larder_store::capture::records::RecordBuffer;
 use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
+use larder_store::flash::ReadError;
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub(crate) const NODE_FIELD: &str = "larder-node";
@@ -81,13 +84,20 @@ pub(crate) fn write_snapshot_as(
     if let Some((node, _)) = options.node {
         writer.field(NODE_FIELD, node.encode().as_bytes())?;
     }
+    // This is decided once, because stubs need the fields of the first section.
+    let has_stubs = hub.keyspace.is_flash_closed();
+    if has_stubs {
+        for (name, value) in hub.keyspace.flash_fields() {
+            writer.field(name, &value)?;
+        }
+    }
     for library in hub.scripting.functions.current().iter() {
         writer.function(&library.source)?;
     }
     // The loader reads this section before it decides on the others.
     writer.end_section(&mut records, 0)?;
     hub.persistence.set(Restriction::Saving, true);
-    let slots = write_keys(hub, &mut writer, &mut records, rdb_version, options);
+    let slots = write_keys(hub, &mut writer, &mut records, rdb_version, has_stubs, options);
     hub.persistence.set(Restriction::Saving, false);
     let slots = slots?;
     let ranges = format_ranges(&slots);
@@ -97,12 +107,13 @@ pub(crate) fn write_snapshot_as(
     Ok(Saved { keys: records.keys, bytes, slots })
 }
 
-/// Returns the slots that were saved.
+/// Returns the slots that were saved. If the snapshot `has_stubs`, the values on the flash tier stay there.
 fn write_keys(
     hub: &Hub,
     writer: &mut SnapshotWriter<impl Write>,
     records: &mut RecordBuffer,
     version: RdbVersion,
+    has_stubs: bool,
     options: SaveOptions<'_>,
 ) -> io::Result<SlotSet> {
     let mut walk = SnapshotWalk::new(&hub.keyspace, version.dialect());
@@ -110,6 +121,7 @@ fn write_keys(
     let router = &hub.cluster.router;
     let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
     let mut longest_step_ns = 0;
+    let mut lost_keys = 0;
     loop {
         let now_ms = hub.clock.wall_ms();
         let is_wanted = |slot| {
@@ -131,11 +143,17 @@ fn write_keys(
         match step {
             WalkStep::Done => {
                 hub.persistence.status().save.longest_step_ns = longest_step_ns;
+                if lost_keys > 0 {
+                    let keys = counted(lost_keys, "key");
+                    tracing::warn!("the snapshot lacks {keys} whose values the flash tier has lost");
+                }
                 return Ok(slots);
             }
             WalkStep::Reserved => thread::sleep(WAIT),
             WalkStep::InRecord => writer.records(records)?,
             WalkStep::InSlot | WalkStep::AfterSlot => {
+                // The section may end, and the loader then takes its slots for complete.
+                lost_keys += write_cold_keys(writer, records, has_stubs)?;
                 writer.complete_records(records, walk.finished_slots())?
             }
         }
@@ -145,6 +163,25 @@ fn write_keys(
             pacer.pause(hub, writer.written_bytes() + records.bytes() as u64);
         }
     }
+}
+
+/// Appends the keys of the last steps whose values are on the flash tier. Returns the number of those that are left out.
+fn write_cold_keys(
+    writer: &mut SnapshotWriter<impl Write>,
+    records: &mut RecordBuffer,
+    has_stubs: bool,
+) -> io::Result<u64> {
+    let mut keys = ColdKeys::take(records);
+    let mut lost_keys = 0;
+    while let Some(pushed) = if has_stubs { keys.push_stub(records) } else { keys.push_value(records) } {
+        match pushed {
+            Ok(()) => writer.records(records)?,
+            // The values still exist, so a snapshot without them must not replace the last one.
+            Err(error @ ReadError::TimedOut) => return Err(io::Error::other(error)),
+            Err(_) => lost_keys += 1,
+        }
+    }
+    Ok(lost_keys)
 }
 
 /// Keeps a snapshot below `save-max-rate`, and lets workers on the same CPU run between its steps.

@@ -11,6 +11,7 @@
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
 //! Kind 0 is a compressed string. It is never raw, and sets that bit only because a first byte of 0 marks a free cell.
+//! The [stub](crate::flash::stub) of a string on the disk has that kind, too.
 //!
 //! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at them.
 
@@ -57,7 +58,7 @@ pub enum EntryKind {
     Object = 2,
     /// A packed collection, followed by the number of its encoding.
     Packed = 3,
-    /// A [compressed string](crate::compression::frames).
+    /// A [compressed string](crate::compression::frames), or the [stub](crate::flash::stub) of a string on the disk.
     Compressed = RAW,
 }
 

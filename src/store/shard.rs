@@ -9,6 +9,7 @@ use crate::compression::shared::ShardCompression;
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;
+use crate::flash::tier::Tier;
 use crate::keyspace::rounds::Quota;
 use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
@@ -67,6 +68,7 @@ pub struct Shard {
     pub(super) unpublished_usage: MemoryUsage,
     pub(super) deletion_burst: DeletionBurst,
     pub(super) compression: ShardCompression,
+    pub(super) flash: Option<Arc<Tier>>,
 }
 
 const _: () = assert!(DATABASES_MAX <= u16::BITS as usize);
@@ -101,6 +103,7 @@ impl Shard {
             unpublished_usage: MemoryUsage::default(),
             deletion_burst: DeletionBurst::default(),
             compression: ShardCompression::default(),
+            flash: None,
         }
     }
 
@@ -125,6 +128,7 @@ impl Shard {
             db.observers.set_modified_keys_enabled(true);
         }
         db.compressor.set(&self.compression.setting);
+        db.table.stubs.tier = self.flash.clone();
         self.dbs[index] = Some(db);
         self.pass_rules(index);
     }

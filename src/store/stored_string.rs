@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::compression::frames::{Frame, Frames};
 use crate::entry::{self, EntryKind};
+use crate::flash::stub::{Cold, Stubs, as_stub};
 use crate::memory::object::ObjectTable;
 use crate::value::Value;
 
@@ -16,16 +17,21 @@ pub enum StoredString<'a> {
     /// It can be shared without copying.
     Shared(&'a Bytes),
     Compressed(Frame<'a>),
+    /// It is on the disk. Commands meet only those that were not [installed](crate::db::Db::install) before their handler.
+    Cold(Cold<'a>),
 }
 
 #[expect(clippy::len_without_is_empty, reason = "no command treats an empty string differently")]
 impl<'a> StoredString<'a> {
     /// The string of an entry; `None` if the value has another type.
     #[inline(always)]
-    pub(crate) fn of(cell: &'a [u8], objects: &'a ObjectTable, frames: &'a Frames) -> Option<Self> {
+    pub(crate) fn of(cell: &'a [u8], objects: &'a ObjectTable, frames: &'a Frames, stubs: &'a Stubs) -> Option<Self> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
-            EntryKind::Compressed => Some(Self::Compressed(frames.get(entry::payload(cell), objects))),
+            EntryKind::Compressed => Some(match as_stub(entry::payload(cell)) {
+                Some(payload) => Self::Cold(Cold { payload, stubs }),
+                None => Self::Compressed(frames.get(entry::payload(cell), objects)),
+            }),
             EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
                 Value::Str(bytes) => Some(Self::Shared(bytes)),
                 _ => None,
@@ -41,19 +47,21 @@ impl<'a> StoredString<'a> {
             Self::Inline(bytes) => bytes.len(),
             Self::Shared(bytes) => bytes.len(),
             Self::Compressed(frame) => frame.plain_bytes(),
+            Self::Cold(cold) => cold.plain_bytes(),
         }
     }
 
-    /// The length of its stored form.
+    /// The length of its stored form in memory.
     #[inline]
     pub(crate) fn stored_bytes(self) -> usize {
         match self {
             Self::Inline(_) | Self::Shared(_) => self.len(),
             Self::Compressed(frame) => frame.share().totals.stored_bytes as usize,
+            Self::Cold(_) => 0,
         }
     }
 
-    /// The bytes of the string; `None` if its frame is [damaged](Frame::expand_into).
+    /// The bytes of the string; `None` if its frame is [damaged](Frame::expand_into), or the [disk](Cold::read_into) fails.
     #[inline]
     pub fn plain(self) -> Option<Cow<'a, [u8]>> {
         match self {
@@ -62,6 +70,10 @@ impl<'a> StoredString<'a> {
             Self::Compressed(frame) => {
                 let mut plain = Vec::new();
                 frame.expand_into(&mut plain).then_some(Cow::Owned(plain))
+            }
+            Self::Cold(cold) => {
+                let mut plain = Vec::new();
+                cold.read_into(&mut plain).then_some(Cow::Owned(plain))
             }
         }
     }
@@ -76,6 +88,10 @@ impl<'a> StoredString<'a> {
                 buffer.clear();
                 frame.expand_into(buffer).then_some(buffer)
             }
+            Self::Cold(cold) => {
+                buffer.clear();
+                cold.read_into(buffer).then_some(buffer)
+            }
         }
     }
 
@@ -83,7 +99,7 @@ impl<'a> StoredString<'a> {
     pub fn to_bytes(self) -> Option<Bytes> {
         match self {
             Self::Shared(bytes) => Some(bytes.clone()),
-            Self::Inline(_) | Self::Compressed(_) => Some(self.plain()?.into_owned().into()),
+            Self::Inline(_) | Self::Compressed(_) | Self::Cold(_) => Some(self.plain()?.into_owned().into()),
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::compression::frames::{self, Frames, Share};
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::stale;
+use crate::flash::stub::{Cold, Stub, StubShare, Stubs, as_stub};
 use crate::index::{Index, KeyHash};
 use crate::key::{Key, ShardMap};
 use crate::local_slot::LocalSlot;
@@ -40,13 +41,15 @@ pub(crate) struct EntryTable {
     pub(crate) index: Index,
     pub(crate) objects: ObjectTable,
     pub(crate) frames: Frames,
+    pub(crate) stubs: Stubs,
 }
 
 /// The parts of an entry outside of its cell.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Belongings {
     pub(crate) object: Option<u32>,
     pub(crate) frame: Option<Share>,
+    pub(crate) stub: Option<StubShare>,
 }
 
 impl EntryTable {
@@ -58,6 +61,7 @@ impl EntryTable {
             arena: Arena::default(),
             objects: ObjectTable::default(),
             frames: Frames::default(),
+            stubs: Stubs::default(),
         }
     }
 
@@ -121,7 +125,17 @@ impl EntryTable {
     /// An entry's string; `None` if the value has another type.
     #[inline(always)]
     pub(crate) fn string(&self, handle: Handle) -> Option<StoredString<'_>> {
-        StoredString::of(self.arena.cell(handle), &self.objects, &self.frames)
+        StoredString::of(self.arena.cell(handle), &self.objects, &self.frames, &self.stubs)
+    }
+
+    /// An entry's string if it is on the disk.
+    #[inline]
+    pub(crate) fn cold(&self, handle: Handle) -> Option<Cold<'_>> {
+        let cell = self.arena.cell(handle);
+        if entry::kind(cell) != EntryKind::Compressed {
+            return None;
+        }
+        as_stub(entry::payload(cell)).map(|payload| Cold { payload, stubs: &self.stubs })
     }
 
     /// An entry's value; `None` if it is a string.
@@ -162,12 +176,16 @@ impl EntryTable {
     pub(crate) fn belongings(&self, handle: Handle) -> Belongings {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
-            EntryKind::Inline | EntryKind::Packed => Belongings { object: None, frame: None },
-            EntryKind::Object => Belongings { object: Some(entry::object_number(cell)), frame: None },
+            EntryKind::Inline | EntryKind::Packed => Belongings::default(),
+            EntryKind::Object => Belongings { object: Some(entry::object_number(cell)), ..Belongings::default() },
             EntryKind::Compressed => {
                 let payload = entry::payload(cell);
+                if let Some(stub) = as_stub(payload) {
+                    let stub = Some(Stub::decode(stub).share(entry::key(cell).len()));
+                    return Belongings { stub, ..Belongings::default() };
+                }
                 let frame = Some(self.frames.get(payload, &self.objects).share());
-                Belongings { object: frames::object_number(payload), frame }
+                Belongings { object: frames::object_number(payload), frame, stub: None }
             }
         }
     }
@@ -177,6 +195,9 @@ impl EntryTable {
     pub(crate) fn release(&mut self, belongings: Belongings) -> Option<Object> {
         if let Some(share) = belongings.frame {
             self.frames.remove(share);
+        }
+        if let Some(share) = belongings.stub {
+            self.stubs.remove(share);
         }
         self.objects.remove(belongings.object?)
     }

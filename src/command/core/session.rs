@@ -19,6 +19,7 @@ use larder_rdb::version::RdbVersion;
 use larder_resp::args::OwnedArgs;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
+use larder_store::flash::reads::ColdReads;
 use larder_store::observe::fill_leases::ConnectionId;
 
 /// When to close the connection.
@@ -190,6 +191,14 @@ pub struct GatewaySession {
     pub forwarded_writes: Option<ForwardedWrites>,
 }
 
+/// The reads from the flash tier for a client's next requests.
+#[derive(Debug, Default)]
+pub struct PendingReads {
+    pub(crate) reads: ColdReads,
+    /// The number of these requests; 0 until the pipeline has been read ahead.
+    pub(crate) requests: usize,
+}
+
 /// How the current request of a session is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {
@@ -243,6 +252,8 @@ pub struct Session {
     pub snapshots: Option<Box<SnapshotSession>>,
     /// Present while the next request is a PURGE that has started.
     pub purge: Option<Box<RunningPurge>>,
+    /// Present while the next requests need values from the flash tier.
+    pub cold_reads: Option<Box<PendingReads>>,
 }
 
 impl Session {
@@ -273,6 +284,7 @@ impl Session {
             replicated_writes: None,
             snapshots: None,
             purge: None,
+            cold_reads: None,
         }
     }
 

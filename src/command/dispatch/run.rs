@@ -1,6 +1,7 @@
 //! Runs a command that has passed all checks: locks, handler, statistics. EXEC and scripts run their commands
 //! here, too.
 
+use std::iter;
 use std::sync::atomic::Ordering;
 
 use crate::admin::{latency, monitor, slowlog};
@@ -12,6 +13,7 @@ use crate::core::session::{RunMode, Session};
 use crate::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::core::spec::rules::MultiRule;
 use crate::data::growth;
+use crate::dispatch::locks::cold_values;
 use crate::dispatch::{audit, invalidation, locks, route, wait};
 use larder_base::slot::Slot;
 use larder_config::Config;
@@ -183,6 +185,28 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 
 #[inline(always)]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
+    if cx.worker.has_flash { call_with_flash(cx, command, args) } else { call_in_memory(cx, command, args) }
+}
+
+#[inline(never)]
+fn call_with_flash(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
+    let is_nested = cx.data.keeps_locks;
+    let installed = cold_values::install(cx, iter::once((command, *args)));
+    let result = installed.and_then(|()| call_in_memory(cx, command, args));
+    if cx.must_retry {
+        return result;
+    }
+    if !is_nested {
+        cold_values::end_request(cx.session);
+    }
+    if cx.hub.keyspace.spills_all() {
+        cold_values::spill_for_test(cx, command, *args);
+    }
+    result
+}
+
+#[inline(always)]
+fn call_in_memory(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
     if cx.worker.sampler.count_request() {
         return call_sampled(cx, command, args);
     }

@@ -113,7 +113,8 @@ impl MemoryHeadroom {
         let mut last = self.last.lock();
         last.count += 1;
         // The second adjustment may be late. The memory of data and clients must not become part of the baseline then.
-        if last.count <= BASELINE_ADJUSTMENTS && keyspace.used_bytes() + client_bytes < EMPTY_BYTES_MAX {
+        let data_bytes = keyspace.used_bytes() - keyspace.flash_buffer_bytes();
+        if last.count <= BASELINE_ADJUSTMENTS && data_bytes + client_bytes < EMPTY_BYTES_MAX {
             self.empty_bytes.store(OS.anonymous_bytes(), Ordering::Relaxed);
         }
         let limit_bytes = keyspace.limit_bytes();

@@ -16,7 +16,7 @@ use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Closing;
-use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
+use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, read_ahead};
 use larder_resp::ahead::ScannedRequests;
 use larder_resp::args::Args;
 use larder_resp::long_input::LongInput;
@@ -129,6 +129,7 @@ impl Connection {
                 },
             };
             if !self.execute_one(&rest[..length], args, worker, reply) {
+                self.start_next_reads(&rest[length..], scanned, worker);
                 break;
             }
             rest = &rest[length..];
@@ -158,6 +159,14 @@ impl Connection {
             );
         }
         count
+    }
+
+    /// Starts the reads of the next requests, if one waits for the flash tier. A pipeline then waits for the disk once.
+    #[cold]
+    fn start_next_reads(&mut self, input: &[u8], scanned: &mut ScannedRequests, worker: &WorkerLocal) {
+        if self.movable.session.cold_reads.is_some() && scanned.scan(input, PREFETCHED_KEYS_MAX) > 0 {
+            read_ahead(worker, &mut self.movable.session, scanned.all(input));
+        }
     }
 
     /// Scans any other input. Returns the length of a request, whose arguments the scanner then has. Otherwise it skips

@@ -3,9 +3,11 @@
 //! The replica gets the current value of each such key, not the commands. So the snapshot needs no common moment for
 //! all slots, and a key that changes often is sent once. One replica at a time can follow.
 
+use crate::attributes::AttributesBuf;
 use crate::capture::records::put_attributes;
 use crate::keyspace::Keyspace;
 use crate::transfer::dirty_keys::DirtyKeys;
+use crate::value::ValueRef;
 use crate::value::rdb::{self, Dialect};
 
 /// Keys that one step reads.
@@ -112,6 +114,7 @@ impl ShardChanges<'_> {
         let mut changed = Vec::new();
         let mut bytes = 0;
         let mut buffer = Vec::new();
+        let mut cold_keys = Vec::new();
         if self.keyspace.is_reserved(self.shard) {
             return Ok(changed);
         }
@@ -126,6 +129,11 @@ impl ShardChanges<'_> {
             let found = db.peek_live(&db.table.shard_map.key(&name), now_ms);
             let mut value = Vec::new();
             if let Some(found) = found
+                && let Some(cold) = db.table.cold(db.handle(found))
+            {
+                bytes += cold.plain_bytes();
+                cold_keys.push((changed.len(), cold.detach(), AttributesBuf::from(db.attributes(found))));
+            } else if let Some(found) = found
                 && let Some(plain) = db.plain_value(found, &mut buffer)
             {
                 rdb::encode(plain, dialect, &mut value);
@@ -136,6 +144,14 @@ impl ShardChanges<'_> {
             changed.push(ChangedKey { db: *number, name, value, expires_at_ms });
             if keys.len() == 0 {
                 self.keys.pop();
+            }
+        }
+        drop(guard);
+        for (index, cold, attributes) in cold_keys {
+            // A value that cannot be read counts as evicted.
+            if let Ok(plain) = cold.read() {
+                rdb::encode(ValueRef::Str(&plain), dialect, &mut changed[index].value);
+                put_attributes(&mut changed[index].value, attributes.as_attributes());
             }
         }
         Ok(changed)

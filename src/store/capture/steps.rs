@@ -188,6 +188,10 @@ fn begin_record(
         return None;
     }
     let key = table.key(handle);
+    if let Some(cold) = table.cold(handle) {
+        out.push_cold(meta, key, cold.detach());
+        return None;
+    }
     match table.object_value(handle) {
         Some(Value::Str(string)) if string.len() >= STEP_BYTES => out.push_shared(meta, key, string.clone()),
         Some(value) if rdb::needs_parts(value) => {

@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::io::Cursor;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use zstd_safe::{CCtx, CDict, DCtx, DDict};
 
@@ -39,6 +39,8 @@ pub(super) struct Meter {
     pub(super) dictionary_bytes: AtomicU64,
     pub(super) cpu_ns: AtomicU64,
     pub(super) unreadable_values: AtomicU64,
+    /// Whether new dictionaries keep their content.
+    pub(super) keeps_contents: AtomicBool,
 }
 
 impl Meter {
@@ -80,6 +82,8 @@ impl Drop for Charge {
 pub(crate) struct Dictionary {
     /// No other dictionary of the keyspace has this number as long as this one exists.
     pub(crate) number: u8,
+    /// With a flash tier, whose records need the dictionary also after a restart.
+    pub(crate) content: Option<Box<[u8]>>,
     tables: DDict<'static>,
     charge: Charge,
 }
@@ -167,8 +171,9 @@ impl Encoder {
     /// Loads a dictionary. `extra_bytes` count as its memory, too. `None` if it is invalid, or memory is lacking.
     pub(super) fn new(content: &[u8], number: u8, meter: &Arc<Meter>, extra_bytes: usize) -> Option<Self> {
         let tables = DDict::try_create(content)?;
-        let charge = Charge::new(meter, tables.sizeof());
-        let dictionary = Arc::new(Dictionary { number, tables, charge });
+        let kept: Option<Box<[u8]>> = meter.keeps_contents.load(Ordering::Relaxed).then(|| content.into());
+        let charge = Charge::new(meter, tables.sizeof() + kept.as_deref().map_or(0, <[u8]>::len));
+        let dictionary = Arc::new(Dictionary { number, content: kept, tables, charge });
         let tables = CDict::try_create(content, LEVEL)?;
         let charge = Charge::new(meter, tables.sizeof() + extra_bytes);
         Some(Self { dictionary, tables, charge })
@@ -208,7 +213,7 @@ impl Encoder {
 impl Dictionary {
     /// Appends the string of `plain_bytes` that a block has. If it has none, this appends nothing and returns false.
     #[inline]
-    pub(super) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
         let start = out.len();
         out.reserve(plain_bytes);
         let expanded = EXPANSION.with_borrow_mut(|ExpansionContext { zstd, calls, frame }| {

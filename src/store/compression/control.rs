@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::info;
 
-use super::codec::{self, Encoder};
+use super::codec::{self, Dictionary, Encoder};
 use super::frames::Totals;
 use super::sample::{Sample, TRAINING_BYTES};
 use super::schedule::{Outcome, Written};
@@ -277,6 +277,24 @@ impl Keyspace {
         // The draws are random, so the estimate of the strings may exceed all memory.
         let saved_bytes = trained.saved_bytes.min(trained.gain * used_bytes as f64) as u64;
         Some(Estimate { used_bytes, saved_bytes: saved_bytes.saturating_sub(trained.bytes) })
+    }
+
+    /// Loads a dictionary that records of the flash tier need after a restart; `None` if all numbers are in use. The caller
+    /// must hold no lock.
+    pub(crate) fn restore_dictionary(&self, content: &[u8], was_current: bool) -> Option<Arc<Dictionary>> {
+        let compression = &self.compression;
+        let mut state = compression.state.lock();
+        let number = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0)?;
+        let encoder = Encoder::new(content, number as u8, &compression.meter, 0)?;
+        let dictionary = Arc::clone(&encoder.dictionary);
+        state.dictionaries[number] = Arc::downgrade(&dictionary);
+        // Otherwise each restart would use up a number. But it may have pieces of keys with a new `COMPRESS no`.
+        if was_current && matches!(state.mode, Mode::Auto | Mode::Yes) && state.rules.is_empty() {
+            compression.change_setting(&mut state, true, Some(Arc::new(encoder)));
+            drop(state);
+            self.visit_all_shards();
+        }
+        Some(dictionary)
     }
 
     /// Makes a dictionary of some strings as they are, which takes no time.

@@ -19,7 +19,7 @@ const LENGTH_BITS: u32 = 17;
 const DICTIONARY_BITS: u32 = 3;
 const IS_OBJECT: u32 = 1 << (LENGTH_BITS + DICTIONARY_BITS);
 /// Dictionaries that a keyspace has at the same time.
-pub(super) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
+pub(crate) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
 /// Longest content in the entry itself. It fits into a cell with any key, expiration and attributes.
 pub(crate) const INLINE_CONTENT_MAX: usize =
     CELL_BYTES_MAX - HEADER_BYTES - INLINE_KEY_MAX - ATTRIBUTES_BYTES_MAX - 2 * size_of::<u64>();
@@ -72,7 +72,12 @@ pub struct Frame<'a> {
     dictionary: u8,
 }
 
-impl Frame<'_> {
+impl<'a> Frame<'a> {
+    /// The bytes that its dictionary expands.
+    pub(crate) fn content(self) -> &'a [u8] {
+        self.content
+    }
+
     /// The length of the string.
     #[inline]
     pub fn plain_bytes(self) -> usize {
@@ -155,6 +160,11 @@ impl Frames {
             _ => rest,
         };
         Frame { content, frames: self, plain_bytes: head.plain_bytes as u32, dictionary: head.dictionary }
+    }
+
+    /// The dictionary with this number, if a frame needs it.
+    pub(crate) fn dictionary(&self, number: u8) -> Option<&Arc<Dictionary>> {
+        self.dictionaries[usize::from(number)].as_ref()
     }
 
     /// The memory that the strings would take in addition if they were plain.

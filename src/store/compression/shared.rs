@@ -50,7 +50,7 @@ pub(super) struct SharedState {
     /// The current dictionary may have such values, so the next one replaces it whatever its gain.
     pub(super) is_tainted: bool,
     /// The scopes of all rules and whether they have `COMPRESS no`; empty if none has.
-    rules: Vec<(RuleScope, bool)>,
+    pub(super) rules: Vec<(RuleScope, bool)>,
     /// The frames of all shards.
     pub(super) totals: Totals,
     pub(super) trainings: u64,
@@ -79,6 +79,11 @@ impl Compression {
     /// The memory of the dictionaries that counts as used.
     pub(crate) fn bytes(&self) -> u64 {
         self.published_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Makes all later dictionaries keep their content.
+    pub(crate) fn keep_contents(&self) {
+        self.meter.keeps_contents.store(true, Ordering::Relaxed);
     }
 
     /// Whether a sweep has work.

@@ -74,7 +74,7 @@ impl<'a> Sweeper<'a> {
         // A stale entry ends soon, and a write would make it fresh.
         let is_stale = entry::is_marked_stale(cell);
         let is_outdated = match (string, compressor.encoder()) {
-            (_, None) => false,
+            (_, None) | (StoredString::Cold(_), _) => false,
             (StoredString::Compressed(frame), Some(encoder)) => {
                 frame.share().dictionary != encoder.dictionary.number || compressor.is_exempt(key)
             }

@@ -82,13 +82,13 @@ impl Db {
         let result = self.replace_value(key, found, &content, write);
         // No entry refers to the frame, and an old entry is as it was.
         if result.is_err() {
-            self.table.release(Belongings { object, frame: Some(share) });
+            self.table.release(Belongings { object, frame: Some(share), stub: None });
         }
         result
     }
 
     /// Calls `put` with copies of an entry's key and metadata.
-    fn convert(
+    pub(super) fn convert(
         &mut self,
         handle: Handle,
         put: impl FnOnce(&mut Self, &Key<'_>, Option<Found>, Metadata<'_>) -> Result<(), ArenaFull>,
@@ -121,10 +121,10 @@ impl Db {
         })
     }
 
-    /// The memory that [`Db::expand`] would add; `None` if the entry has no frame.
+    /// The memory that [`Db::expand`] would add; `None` if the entry has neither a frame nor a stub.
     #[inline]
     pub fn expansion_bytes(&self, found: Found) -> Option<usize> {
-        let is_compressed = matches!(self.string(found), Some(StoredString::Compressed(_)));
+        let is_compressed = matches!(self.string(found), Some(StoredString::Compressed(_) | StoredString::Cold(_)));
         is_compressed.then(|| self.table.saved_bytes(self.handle(found)))
     }
 
@@ -146,7 +146,7 @@ impl Db {
         Ok(self.peek(key))
     }
 
-    /// Evicts an entry whose frame is damaged, whatever the policy.
+    /// Evicts an entry whose frame is damaged or whose record is lost, whatever the policy.
     #[cold]
     pub(crate) fn evict_unreadable(&mut self, handle: Handle) {
         self.remove_entry(self.table.key_hash(handle), handle, Cause::Eviction);

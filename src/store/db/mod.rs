@@ -16,6 +16,7 @@
 //! read         look-ups, and all that an entry tells, including its string
 //! put          writes of whole entries
 //! compress     writes of compressed strings, and changes of a string's form
+//! spill        moves strings to the flash tier and back
 //! string_edit  edits of strings
 //! collections  typed editing of the other values
 //! rename       RENAME, COPY and MOVE
@@ -28,7 +29,7 @@
 //!
 //! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once, under its key's
 //! hash. An entry is in the expiry index if and only if it has an expiration, there under its
-//! deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may evict it;
+//! deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may evict it, and it has no stub;
 //! during a queue rebuild, evictable entries may be missing.
 
 pub mod collections;
@@ -38,6 +39,7 @@ pub mod put;
 mod read;
 mod remove;
 pub(crate) mod rename;
+mod spill;
 pub mod string_edit;
 
 pub use self::read::ReadEntry;
@@ -259,6 +261,7 @@ impl Db {
             Some(StoredString::Compressed(frame)) => Some(frame),
             _ => None,
         }));
+        table.stubs.validate(used().filter_map(|handle| table.belongings(handle).stub));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
         assert!(

@@ -10,6 +10,7 @@ use super::{Db, ExpiryUpdate, Found, NewString};
 use crate::attributes::AttributesBuf;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::expiry::hash_fields::next_field_expiry_ms;
+use crate::flash::stub::{ColdValue, STUB_BYTES};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
 use crate::memory::object::Object;
@@ -31,7 +32,7 @@ pub(super) enum Write {
     },
     /// Only the expiration is new.
     Expiry,
-    /// The same string is compressed or expanded. That is no change for any observer.
+    /// The same string is compressed, expanded, spilled or installed. That is no change for any observer.
     Form,
 }
 
@@ -67,6 +68,8 @@ pub enum NewValue<'a> {
     String(Cow<'a, [u8]>),
     /// A value of any type, which the store takes over unless it fits into the entry.
     Decoded(Value),
+    /// A string that the flash tier has kept over a restart.
+    Cold(Box<ColdValue>),
 }
 
 impl NewValue<'_> {
@@ -75,6 +78,7 @@ impl NewValue<'_> {
         match self {
             Self::String(string) => string.len(),
             Self::Decoded(value) => value.heap_bytes(),
+            Self::Cold(_) => STUB_BYTES,
         }
     }
 }
@@ -126,6 +130,7 @@ impl Db {
                 }
             }
             NewValue::Decoded(value) => self.put_collection(key, found, value, metadata.expires_at_ms, write),
+            NewValue::Cold(value) => self.put_stub(key, found, &value, metadata, write),
         }
     }
 
@@ -303,7 +308,7 @@ impl Db {
     }
 
     #[inline(always)]
-    fn put_string(
+    pub(super) fn put_string(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
@@ -412,6 +417,9 @@ impl Db {
         if let Some(object) = self.table.release(belongings) {
             self.has_changed = true;
             self.garbage.push(object);
+        }
+        if belongings.stub.is_some() {
+            self.requeue(key);
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::{Db, Found, StoredString};
 use crate::attributes::{Attributes, Freshness};
 use crate::compression::frames::Frames;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
+use crate::flash::stub::Stubs;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
@@ -21,13 +22,14 @@ pub struct ReadEntry<'a> {
     cell: &'a [u8],
     objects: &'a ObjectTable,
     frames: &'a Frames,
+    stubs: &'a Stubs,
 }
 
 impl<'a> ReadEntry<'a> {
     /// The entry's string; `None` if the value has another type.
     #[inline(always)]
     pub fn string(self) -> Option<StoredString<'a>> {
-        StoredString::of(self.cell, self.objects, self.frames)
+        StoredString::of(self.cell, self.objects, self.frames, self.stubs)
     }
 }
 
@@ -103,7 +105,7 @@ impl Db {
         let is_first = self.observers.is_active() && is_unread(cell);
         let is_hot = !entry::touch(cell, access_clock(now_ms));
         let result =
-            with(ReadEntry { found, is_hot, cell, objects: &self.table.objects, frames: &self.table.frames });
+            with(ReadEntry { found, is_hot, cell, objects: &self.table.objects, frames: &self.table.frames, stubs: &self.table.stubs });
         if is_first {
             self.log_first_access(found.handle);
         }
@@ -118,6 +120,7 @@ impl Db {
             cell: self.table.arena.cell(self.handle(found)),
             objects: &self.table.objects,
             frames: &self.table.frames,
+            stubs: &self.table.stubs,
         }
     }
 

@@ -105,8 +105,8 @@ impl Db {
     pub fn string_growth_bytes(&self, found: Option<Found>, length: usize) -> usize {
         let Some(found) = found else { return length };
         let Some(string) = self.string(found) else { return length };
-        if let StoredString::Compressed(frame) = string {
-            return length.max(frame.plain_bytes()).saturating_sub(string.stored_bytes());
+        if let StoredString::Compressed(_) | StoredString::Cold(_) = string {
+            return length.max(string.len()).saturating_sub(string.stored_bytes());
         }
         let present_bytes = string.len();
         let cell = self.table.arena.cell(self.handle(found));

@@ -13,6 +13,8 @@ use larder_base::rng::Rng;
 
 /// Victims in a batch, about as many as the cache lines that a core can load at once.
 const VICTIMS_MAX: usize = 16;
+/// Estimated bytes of the cell that a spilled entry keeps.
+const STUB_CELL_BYTES: usize = 64;
 /// Entries that one slice of the queue rebuild visits at most.
 const REQUEUED_PER_SLICE: usize = 1024;
 /// Entries that a replica draws at random to find one that it may evict.
@@ -46,7 +48,7 @@ impl<'a> Evictor<'a> {
 
     /// Evicts one entry by the policy, or a batch if the slice wants more bytes. Returns the bytes of their cells and
     /// objects; `None` if no entry may be evicted or the slice has reached a bound. An entry of a paused slot gets another
-    /// turn, and frees nothing.
+    /// turn, and frees nothing. With a flash tier, a victim keeps its key if its value can be spilled.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let victims = self.take_victims(rng, slice);
         if victims.is_empty() {
@@ -58,6 +60,10 @@ impl<'a> Evictor<'a> {
             // The slot is being handed over, and a removal now would make its copies differ.
             if self.db.observers.is_paused(hashed.slot) {
                 self.db.eviction.queues.push(&mut self.db.table.arena, queue, handle, bytes);
+                continue;
+            }
+            if self.db.table.stubs.tier.is_some() && self.db.spill(handle, queue) {
+                freed += bytes.saturating_sub(STUB_CELL_BYTES);
                 continue;
             }
             self.db.eviction.count_if_unread(&self.db.table, handle, queue);
@@ -97,9 +103,9 @@ impl<'a> Evictor<'a> {
         victims
     }
 
-    /// Whether entries may be followed or pinned, so that the policy must not choose among all.
+    /// Whether entries may be followed, pinned or stubs, so that the policy must not choose among all.
     fn spares_any(&self) -> bool {
-        self.db.observers.follows_any() || self.db.eviction.pins_any
+        self.db.observers.follows_any() || self.db.eviction.pins_any || self.db.table.stubs.totals.values > 0
     }
 
     /// The next victim of the policy among all entries.
@@ -153,10 +159,10 @@ impl<'a> Evictor<'a> {
             .filter(|&handle| !self.is_spared(handle))
     }
 
-    /// Whether an entry is followed or pinned.
+    /// Whether an entry is followed, pinned or a stub.
     fn is_spared(&self, handle: Handle) -> bool {
         let Db { table, observers, eviction, .. } = &*self.db;
-        observers.follows_entry(table, handle) || eviction.is_pinned(table, handle)
+        observers.follows_entry(table, handle) || eviction.is_pinned(table, handle) || table.cold(handle).is_some()
     }
 
     /// Returns a victim of `volatile-ttl`, or stops the slice if it expires after the deadline.

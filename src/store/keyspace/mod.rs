@@ -16,9 +16,9 @@
 pub mod guard;
 pub(crate) mod rounds;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ use crate::eviction::policy::Policy;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
+use crate::flash::tier::Tier;
 use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::memory::role_state::Roles;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
@@ -98,7 +99,7 @@ enum DeferredDrop {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backlog {
     None,
-    /// Defragmentation, a sweep, or a queue rebuild after a change of policy. None of them is urgent.
+    /// Defragmentation, a sweep, a scan of the stubs, or a queue rebuild after a change of policy. None of them is urgent.
     Housekeeping,
     /// Expired entries, memory above the limit, or sparse blocks just below it. Without this work, writers must
     /// soon free the memory themselves.
@@ -126,6 +127,7 @@ pub struct Keyspace {
     pub(super) roles: Roles,
     pub(super) pinned: PinnedTotal,
     pub(super) compression: Compression,
+    pub(super) flash: OnceLock<Arc<Tier>>,
     /// The simulations of other limits, to which commands report their sampled keys.
     pub curve: Curve,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
@@ -191,6 +193,7 @@ impl Keyspace {
             roles: Roles::default(),
             pinned: PinnedTotal::default(),
             compression: Compression::default(),
+            flash: OnceLock::new(),
             curve: Curve::default(),
             active_expire: AtomicBool::new(true),
             keeps_expired: AtomicBool::new(false),
@@ -335,7 +338,7 @@ impl Keyspace {
     /// Resident bytes of all entries and their structures, including free cells. Exact while no command writes.
     pub fn used_bytes(&self) -> u64 {
         let in_shards: i64 = self.shards.iter().map(|shared| shared.used.load(Ordering::Relaxed)).sum();
-        in_shards.max(0) as u64 + self.compression.bytes()
+        in_shards.max(0) as u64 + self.compression.bytes() + self.flash_buffer_bytes()
     }
 
     /// Bytes of free cells, which new entries fill first. Exact while no command writes.
@@ -361,6 +364,7 @@ impl Keyspace {
             shard.policy = policy;
             for db in shard.dbs_mut() {
                 db.eviction.set_policy(policy);
+                db.table.stubs.has_protected |= !policy.is_allkeys();
             }
         }
     }
@@ -508,7 +512,9 @@ impl Keyspace {
             if bytes <= 0 {
                 break;
             }
-            if search.run_slice(bytes + headroom_bytes, slices == 0, &lock).is_none() {
+            if search.run_slice(bytes + headroom_bytes, slices == 0, &lock).is_none()
+                && !self.evict_stubs(shard, (bytes + headroom_bytes) as usize, &lock)
+            {
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
                 return if search.has_skipped_shards() { Ok(()) } else { Err(OutOfMemory) };
             }
@@ -561,6 +567,7 @@ impl Keyspace {
             housekeeping |= rebuilds_queues && Evictor::new(db).rebuild_queues_slice();
         }
         housekeeping |= self.sweep_slice(&mut guard);
+        housekeeping |= self.flash_slice(&mut guard, now_ms, may_remove && !is_reserved);
         // During mass removals, most entries that defragmentation would move are about to be removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);

@@ -26,6 +26,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::shape::Shape;
 use larder_store::db::{Db, ExpiryUpdate, NewString};
+use larder_store::flash::Fault;
 use larder_store::index::scan::ScanCursor;
 use larder_store::key::Key;
 use larder_store::value::ValueRef;
@@ -63,6 +64,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("set-active-expire", set_active_expire, 3, "Enables or disables the active expiration of keys.")
         .args(&[Arg::integer("on")])
+        .reply(Shape::Ok)
+        .finish(),
+    row("flash-fault", flash_fault, 3, "Makes the flash disk fail: ERRORS, FULL, STALL or NONE.")
+        .args(&[Arg::string("fault")])
         .reply(Shape::Ok)
         .finish(),
     row("pause-cron", pause_cron, 3, "Pauses or resumes periodic background work.")
@@ -204,6 +209,20 @@ fn set_active_expire(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
     let on = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     cx.hub.keyspace.set_active_expire(on != 0);
+    cx.reply.ok();
+    Ok(())
+}
+
+fn flash_fault(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    check_allowed(cx)?;
+    let fault = match args[2].to_ascii_lowercase().as_slice() {
+        b"none" => Fault::None,
+        b"errors" => Fault::Errors,
+        b"full" => Fault::Full,
+        b"stall" => Fault::Stall,
+        _ => return Err(Error::Syntax),
+    };
+    cx.hub.keyspace.set_flash_fault(fault);
     cx.reply.ok();
     Ok(())
 }

@@ -15,6 +15,17 @@ pub enum MultiRule {
     Watch,
 }
 
+/// Whether a command needs the strings of its keys, which may be on the flash tier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueUse {
+    /// That follows from its group and the flags of each key.
+    ByFlags,
+    Always,
+    Never,
+    /// PERSIST: only if the policy then protects the key, whose value must therefore be in memory.
+    IfProtected,
+}
+
 /// Nodes on which the gateway runs a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GatewayRule {

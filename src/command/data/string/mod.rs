@@ -21,6 +21,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::compression::Frame;
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
+use larder_store::flash::stub::Cold;
 use larder_store::key::Key;
 use larder_store::memory::size_class::size_class;
 use larder_store::value::{Value, ValueType};
@@ -133,6 +134,7 @@ fn write_string(reply: &mut Reply, value: StoredString<'_>) {
         StoredString::Inline(bytes) => reply.bulk_inline(bytes),
         StoredString::Shared(bytes) => reply.bulk_shared(bytes.clone()),
         StoredString::Compressed(frame) => write_frame(reply, frame),
+        StoredString::Cold(cold) => write_cold(reply, cold),
     }
 }
 
@@ -140,6 +142,12 @@ fn write_string(reply: &mut Reply, value: StoredString<'_>) {
 #[inline(never)]
 fn write_frame(reply: &mut Reply, frame: Frame<'_>) {
     reply.bulk_with(frame.plain_bytes(), |out| frame.expand_into(out));
+}
+
+/// Reads a string from the disk into the reply.
+#[cold]
+fn write_cold(reply: &mut Reply, cold: Cold<'_>) {
+    reply.bulk_with(cold.plain_bytes(), |out| cold.read_into(out));
 }
 
 /// Stores a string, counts the change and records it as `event`. As in Redis, a key with an expiration in the past
