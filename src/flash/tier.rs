@@ -135,6 +135,10 @@ impl Shared {
         }
     }
 
+    fn lacks_buffers(&self, state: &State, bytes: usize) -> bool {
+        state.takes_records() && !state.ring.has_room(bytes) && !self.disk.is_stalled()
+    }
+
     fn turn_off(&self, state: &mut State) {
         state.is_off = true;
         self.publish(state);
@@ -265,11 +269,16 @@ impl Flash {
         Some(Location { position, length: bytes as u32, hash })
     }
 
+    /// Whether [`Self::wait_for_buffers`] would wait.
+    pub fn lacks_buffers(&self, bytes: usize) -> bool {
+        self.shared.lacks_buffers(&self.shared.state.lock(), bytes)
+    }
+
     /// Waits until so many bytes fit into the buffers, or as many as they hold. It returns early if the tier takes no
     /// records, or if the disk is stalled.
     pub fn wait_for_buffers(&self, bytes: usize) {
         let mut state = self.shared.state.lock();
-        while state.takes_records() && !state.ring.has_room(bytes) && !self.shared.disk.is_stalled() {
+        while self.shared.lacks_buffers(&state, bytes) {
             self.shared.progress.wait_for(&mut state, STALL_POLL);
         }
     }

@@ -7,8 +7,8 @@ use tracing::error;
 
 use super::scan::StubScanner;
 use super::tier::{ShardReport, Tier, TierStats};
-use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
 use larder_flash::{Fault, Flash, OpenError, Options};
 
@@ -16,6 +16,8 @@ use larder_flash::{Fault, Flash, OpenError, Options};
 const STUB_SHARE: u64 = 2;
 /// Recalls go on until the memory exceeds the limit by this part of it. Eviction makes room for them.
 const RECALL_EXCESS_SHARE: i64 = 64;
+/// One eviction in the background frees at most this part of the write buffers' size.
+const STEP_SHARE: u64 = 4;
 /// The values that are read ahead of one request take at most this part of the limit, within the next two bounds.
 const READ_SHARE: u64 = 16;
 const READ_BYTES_MIN: u64 = 1 << 20;
@@ -113,6 +115,19 @@ impl Keyspace {
         if let Some(tier) = self.flash.get() {
             tier.flash.wait_for_buffers(wanted_bytes);
         }
+    }
+
+    /// The eviction of a shard's maintenance, at the pace of the disk, so that a large excess does not overflow the write
+    /// buffers. Returns whether work remains; `None` without a tier. The caller must hold no lock.
+    pub(crate) fn evict_to_flash(&self, shard: usize) -> Option<bool> {
+        let flash = &self.flash.get()?.flash;
+        let step_bytes = flash.memory_bytes() / STEP_SHARE;
+        if flash.lacks_buffers(step_bytes as usize) {
+            return Some(true);
+        }
+        let tolerated_bytes = self.excess_bytes().saturating_sub_unsigned(step_bytes).max(self.tolerated_import_bytes());
+        let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
+        Some(self.evict_to(tolerated_bytes, shard, 0, lock).is_ok())
     }
 
     /// The part of a shard's maintenance: runs a slice of the scan if `may_remove`, publishes the shard's stubs, and raises

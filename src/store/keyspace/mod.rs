@@ -578,7 +578,7 @@ impl Keyspace {
         drop(guard);
         let is_over_limit = self.excess_bytes() > self.tolerated_import_bytes();
         if may_remove && is_over_limit && self.evicts() && !self.needs_training(0) {
-            removals |= self.evict_for_import(shard, 0).is_ok();
+            removals |= self.evict_to_flash(shard).unwrap_or_else(|| self.evict_for_import(shard, 0).is_ok());
         }
         removals |= may_remove && self.evict_for_replicas(shard);
         match (removals || housekeeping && is_tight, housekeeping) {

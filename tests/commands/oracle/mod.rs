@@ -16,6 +16,7 @@ mod introspection;
 mod scripts;
 use crate::support::client::Client;
 use crate::support::compression;
+use crate::support::flash;
 use crate::support::frame::Frame;
 use crate::support::line;
 use crate::support::nightly;
@@ -446,6 +447,13 @@ fn hyperloglog_replies_match_redis() {
 fn replies_match_redis_if_every_string_is_compressed() {
     for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS] {
         compare_with_flags(family, false, &compression::ALWAYS);
+    }
+}
+
+#[test]
+fn replies_match_redis_if_every_string_is_on_the_flash_tier() {
+    for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS] {
+        compare_with_flags(family, false, &[flash::SPILL_ALL, flash::OWN_DIR].concat());
     }
 }
 

@@ -1,0 +1,178 @@
+//! Commands on values that are on the disk: their replies, and the reads that they take.
+
+use super::{Disk, KEYS, VALUE_BYTES, keys, value, verify, write, write_out};
+use crate::support::client::encode;
+use crate::support::documents::count;
+use crate::support::frame::Frame;
+use crate::support::server::wait_until;
+
+fn bulk(number: usize) -> Frame {
+    Frame::Bulk(value(number).into_bytes())
+}
+
+#[test]
+fn a_cold_get_takes_one_read() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    let spilled = count(&mut client, "flash_spilled_values");
+    assert_eq!(client.line("GET key:99"), bulk(99));
+    for (field, expected) in [("flash_disk_reads", 1), ("flash_hits", 1), ("flash_blocking_reads", 0)] {
+        assert_eq!(count(&mut client, field), expected, "{field}");
+    }
+    // The value has returned to the disk. It needs a new record only if its old one lies in the older half.
+    let reused = count(&mut client, "flash_reused_values");
+    assert_eq!(count(&mut client, "flash_spilled_values") + reused, spilled + 1);
+}
+
+#[test]
+fn commands_that_need_no_value_read_nothing() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    client.check("STRLEN key:0", &VALUE_BYTES.to_string());
+    client.check_all(
+        r#"
+        EXISTS key:0 key:1      => 2
+        TYPE key:0              => string
+        OBJECT ENCODING key:0   => "raw"
+        TOUCH key:0             => 1
+        EXPIRE key:0 1000       => 1
+        PERSIST key:0           => 1
+        TTL key:0               => -1
+        SETNX key:0 other       => 0
+        SET key:1 other         => OK
+        DEL key:2               => 1
+        PURGE PREFIX key:9      => 11
+        "#,
+    );
+    assert!(client.line("LLEN key:0").is_error());
+    assert_eq!(client.line("KEYS key:*").items().len(), KEYS - 12);
+    assert_eq!(count(&mut client, "flash_disk_reads") + count(&mut client, "flash_buffer_reads"), 0);
+    assert_eq!(client.line("GET key:0"), bulk(0));
+    client.check_all("GET key:1 => \"other\"\nMGET key:2 key:9 key:95 => [nil, nil, nil]");
+    wait_until("the stubs are counted", || count(&mut client, "flash_values") == KEYS - 12);
+}
+
+#[test]
+fn no_thread_waits_for_the_keys_that_a_request_declares() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    assert_eq!(verify(&mut client, "key:", 0..20), 20);
+    client.check_all("MULTI => OK\nGET key:20 => QUEUED\nGETDEL key:21 => QUEUED");
+    assert_eq!(client.line("EXEC").items(), [bulk(20), bulk(21)]);
+    let script = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}";
+    assert_eq!(client.cmd(&["EVAL", script, "2", "key:22", "key:23"]).items(), [bulk(22), bulk(23)]);
+    assert_eq!(client.cmd(&["DELIFEQ", "key:24", &value(24)]).integer(), 1);
+    assert_eq!(count(&mut client, "flash_disk_reads"), 25);
+    assert_eq!(count(&mut client, "flash_blocking_reads"), 0);
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_and_sees_its_own_writes() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    let mut requests = Vec::new();
+    for number in 0..KEYS {
+        let key = format!("key:{number}");
+        if number % 10 == 5 {
+            requests.extend(encode(&["SET", &key, "new"]));
+        }
+        requests.extend(encode(&["GET", &key]));
+    }
+    client.send_raw(&requests);
+    // A client that has closed its sending side still gets its replies.
+    client.shutdown_write();
+    for number in 0..KEYS {
+        if number % 10 == 5 {
+            client.expect("OK");
+            client.expect("\"new\"");
+        } else {
+            assert_eq!(client.reply(), bulk(number));
+        }
+    }
+}
+
+#[test]
+fn undeclared_keys_are_read_under_the_locks() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    assert_eq!(client.cmd(&["EVAL", "return redis.call('GET', 'key:1')", "0"]), bulk(1));
+    client.check("RPUSH numbers 3 2", "2");
+    assert_eq!(client.line("SORT numbers GET key:*").items(), [bulk(2), bulk(3)]);
+    assert!(count(&mut client, "flash_blocking_reads") >= 2);
+}
+
+#[test]
+fn edits_and_moves_begin_with_the_whole_value() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    client.check("APPEND key:0 !", &(VALUE_BYTES + 1).to_string());
+    assert_eq!(client.line("GET key:0").text(), value(0) + "!");
+    client.check_all("RENAME key:1 renamed => OK\nCOPY key:2 copied => 1\nMOVE key:3 1 => 1");
+    assert_eq!(client.line("MGET renamed copied key:2").items(), [bulk(1), bulk(2), bulk(2)]);
+    let Frame::Bulk(payload) = client.line("DUMP key:4") else { panic!("no payload") };
+    assert_eq!(client.cmd(&[&b"RESTORE"[..], b"restored", b"0", &payload]).text(), "OK");
+    assert_eq!(client.line("GET restored"), bulk(4));
+    client.check("SELECT 1", "OK");
+    assert_eq!(client.line("GET key:3"), bulk(3));
+}
+
+#[test]
+fn a_hot_key_may_be_on_the_disk() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    client.advance_clock(1);
+    for _ in 0..10 {
+        assert_eq!(client.line("GET key:0"), bulk(0));
+        assert_eq!(client.line("MGET key:0 key:1").items(), [bulk(0), bulk(1)]);
+    }
+}
+
+#[test]
+fn watchers_and_tracking_clients_see_no_change_of_form() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&[]);
+    let mut watcher = server.connect().hello3();
+    watcher.check("CLIENT TRACKING ON", "OK");
+    assert_eq!(watcher.line("GET key:0"), bulk(0));
+    watcher.check("WATCH key:0 key:1", "OK");
+    assert_eq!(verify(&mut client, "key:", 0..2), 2);
+    watcher.check_all("MULTI => OK\nEXISTS key:0 => QUEUED\nEXEC => [1]\nCLIENT TRACKING OFF => OK");
+    watcher.check("WATCH key:2", "OK");
+    client.check("DEL key:2", "1");
+    watcher.check_all("MULTI => OK\nGET key:3 => QUEUED\nEXEC => nil");
+}
+
+#[test]
+fn stubs_expire_once_and_keep_their_stale_window_and_tags() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    client.advance_clock(1);
+    client.check("EXPIRE key:0 100", "1");
+    assert_eq!(client.cmd(&["SET", "stale", &value(1), "EX", "100", "STALE", "100"]).text(), "OK");
+    assert_eq!(client.cmd(&["SET", "tagged", &value(2), "TAGS", "1", "t"]).text(), "OK");
+    client.advance_clock(100_000);
+    client.check("MGET key:0 stale", "[nil, nil]");
+    for _ in 0..2 {
+        assert_eq!(client.line("GETLEASE stale").items()[..2], [Frame::Bulk(b"stale".to_vec()), bulk(1)]);
+        client.check("GET stale", "nil");
+    }
+    assert_eq!(count(&mut client, "expired_keys"), 2);
+    assert_eq!(client.line("GET tagged"), bulk(2));
+    client.check_all("PURGE TAG t => 1\nGET tagged => nil");
+}
+
+#[test]
+fn compressed_values_outlast_their_dictionary_and_a_flush_drops_them() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&["--debug-compress-all", "yes"]);
+    let dictionaries = count(&mut client, "compression_dictionaries");
+    wait_until("there is a newer dictionary", || {
+        count(&mut client, "compression_dictionaries") >= dictionaries.clamp(2, 8)
+    });
+    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
+    client.check("FLUSHALL", "OK");
+    write(&mut client, "key:", 50..KEYS);
+    write_out(&mut client);
+    assert_eq!((verify(&mut client, "key:", 0..KEYS), keys(&mut client)), (50, 50));
+    assert_eq!(count(&mut client, "compression_unreadable_values"), 0);
+}

@@ -1,0 +1,119 @@
+//! Disks that fail, stall or return other bytes. Each failure is an eviction.
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::FileExt;
+
+use super::{Disk, KEYS, VALUE_BYTES, fill_buffer, health, keys, value, verify, write};
+use crate::support::documents::{count, info};
+use crate::support::server::wait_until;
+
+/// The file's header, which the first record follows.
+const HEADER_BYTES: usize = 4096;
+
+fn open(disk: &Disk) -> File {
+    OpenOptions::new().read(true).write(true).open(disk.file()).expect("the flash file")
+}
+
+#[test]
+fn a_flipped_bit_costs_its_key() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    let file = open(&disk);
+    for number in [3, 40, 77] {
+        let offset = (HEADER_BYTES + number * VALUE_BYTES + number) as u64;
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, offset).expect("a byte");
+        file.write_all_at(&[byte[0] ^ 1], offset).expect("a write");
+    }
+    file.sync_all().expect("a sync");
+    // The edit begins with a missing key.
+    client.check_all("APPEND key:3 new => 3\nGETDEL key:3 => \"new\"");
+    assert_eq!((verify(&mut client, "key:", 0..KEYS), keys(&mut client)), (KEYS - 3, KEYS - 3));
+    assert_eq!((count(&mut client, "flash_unreadable_values"), count(&mut client, "evicted_keys")), (3, 3));
+}
+
+#[test]
+fn a_truncated_file_costs_the_keys_beyond_its_end() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    open(&disk).set_len(40 * 4096).expect("a shorter file");
+    let whole = (39 * 4096) / VALUE_BYTES;
+    assert_eq!(verify(&mut client, "key:", 0..whole), whole);
+    assert_eq!(verify(&mut client, "key:", whole..KEYS), 0);
+    assert!(keys(&mut client) <= whole);
+}
+
+#[test]
+fn repeated_errors_turn_the_tier_off_and_cost_no_pinned_key() {
+    let disk = Disk::new();
+    let (mut server, mut client) = disk.with_cold_keys(&["--prefix-rule", "pinned: EVICT no"]);
+    write(&mut client, "pinned:", 0..10);
+    client.check("DEBUG FLASH-FAULT ERRORS", "OK");
+    client.check_all("GET key:0 => nil\nEXISTS key:0 => 0");
+    assert_eq!(health(&mut client, "health_verdict"), "degraded");
+    assert_eq!(verify(&mut client, "key:", 0..KEYS / 2), 0);
+    assert_eq!(info(&mut client, "flash_state"), "off");
+    assert!(health(&mut client, "health_reason").contains("flash disk of the server is off"));
+    wait_until("all stubs are evicted", || keys(&mut client) == 10);
+
+    write(&mut client, "later:", 0..10);
+    assert!(server.terminate().success(), "{}", server.output());
+    let (_server, mut client) = disk.start(super::EAGER);
+    assert_eq!(verify(&mut client, "pinned:", 0..10) + verify(&mut client, "later:", 0..10), 20);
+}
+
+#[test]
+fn a_full_disk_costs_the_values_that_were_not_written() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    client.check("DEBUG FLASH-FAULT FULL", "OK");
+    write(&mut client, "lost:", 1000..1002);
+    fill_buffer(&mut client);
+    wait_until("the write has failed", || count(&mut client, "flash_write_errors") > 0);
+    assert_eq!(verify(&mut client, "lost:", 1000..1002), 0);
+    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
+}
+
+#[test]
+fn a_stalled_disk_delays_only_the_readers_of_its_values() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&["--shards", "1", "--prefix-rule", "hot: EVICT no"]);
+    write(&mut client, "hot:", 0..10);
+    client.check("DEBUG FLASH-FAULT STALL", "OK");
+    let mut waiting = server.connect();
+    waiting.send_line("GET key:0");
+    wait_until("the stall is noticed", || {
+        assert_eq!(verify(&mut client, "hot:", 0..10), 10);
+        info(&mut client, "flash_state") == "stalled"
+    });
+    waiting.expect("nil");
+    assert_eq!(count(&mut client, "flash_blocking_reads"), 0);
+    assert_eq!(health(&mut client, "health_verdict"), "degraded");
+    // The values still exist, so no snapshot may lack them.
+    assert!(client.line("SAVE").is_error());
+
+    // A key that becomes pinned on the disk waits for the end of the stall.
+    client.check("PREFIX SET key:99 EVICT no", "OK");
+    assert!(client.line("GET key:99").is_error());
+    client.check("DEBUG FLASH-FAULT NONE", "OK");
+    wait_until("the stall has ended", || info(&mut client, "flash_state") == "ok");
+    wait_until("the pinned value is recalled", || count(&mut client, "flash_values") == KEYS - 2);
+    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS - 1);
+}
+
+#[test]
+fn a_read_does_not_bring_back_a_value_that_was_deleted_during_it() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&[]);
+    client.check("DEBUG FLASH-FAULT STALL", "OK");
+    let mut waiting = server.connect();
+    waiting.send_line("MGET key:0 key:1");
+    wait_until("the client waits, or has its reply", || {
+        count(&mut client, "blocked_clients") == 1 || count(&mut client, "evicted_keys") > 0
+    });
+    client.line("DEL key:0");
+    client.check_all("SET key:1 new => OK\nDEBUG FLASH-FAULT NONE => OK");
+    let reply = waiting.reply().to_string();
+    assert!(!reply.contains(&value(0)[..16]) && !reply.contains(&value(1)[..16]), "{reply}");
+    client.check("MGET key:0 key:1", "[nil, \"new\"]");
+}

@@ -1,0 +1,135 @@
+//! Full caches: the values that go to the disk, the keys that stay in memory, and the bounds of the tier.
+
+use super::{Disk, KEYS, VALUE_BYTES, keys, value, verify, write};
+use crate::support::client::{Client, encode};
+use crate::support::documents::count;
+use crate::support::server::wait_until;
+
+const LIMIT_BYTES: usize = 2 << 20;
+const FILE_BYTES: usize = 8 << 20;
+pub(super) const SMALL: &[&str] =
+    &["--maxmemory", "2mb", "--flash-size", "8mb", "--flash-daily-writes", "1gb", "--threads", "2"];
+/// Keys between two looks at the disk's progress. The write buffers hold three times as many.
+const STEP: usize = 30;
+
+/// Writes keys from number 0 on, at the pace of the disk, until the server has spilled `bytes`. Returns their number.
+pub(super) fn fill(client: &mut Client, bytes: usize) -> usize {
+    let mut written = 0;
+    loop {
+        write(client, "key:", written..written + STEP);
+        written += STEP;
+        let spilled_bytes = count(client, "flash_spilled_bytes");
+        if spilled_bytes >= bytes {
+            return written;
+        }
+        assert!(written * VALUE_BYTES < 4 * (bytes + LIMIT_BYTES), "only {spilled_bytes} bytes are spilled");
+        wait_until("the disk keeps up", || count(client, "flash_written_bytes") + (32 << 10) >= spilled_bytes);
+    }
+}
+
+#[test]
+fn a_full_cache_fills_its_file_and_drops_the_oldest_values() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.start(&[SMALL, &["--prefix-rule", "pinned: EVICT no"]].concat());
+    write(&mut client, "pinned:", 0..50);
+    let written = fill(&mut client, FILE_BYTES * 5 / 4);
+    wait_until("the oldest stubs are evicted", || {
+        (FILE_BYTES * 9 / 10..FILE_BYTES).contains(&count(&mut client, "flash_used_bytes"))
+    });
+    let spilled_bytes = count(&mut client, "flash_spilled_bytes");
+    assert!(count(&mut client, "flash_written_bytes") <= spilled_bytes * 105 / 100);
+    wait_until("each key is held or evicted", || {
+        keys(&mut client) + count(&mut client, "evicted_keys") == written + 50
+    });
+    assert!(count(&mut client, "used_memory") < 2 * LIMIT_BYTES);
+    // Each read displaces another value, which moves the ring on. So the newest keys come first.
+    let newest = written - 2 * LIMIT_BYTES / VALUE_BYTES..written;
+    assert!(verify(&mut client, "key:", newest) > LIMIT_BYTES / VALUE_BYTES);
+    assert_eq!(verify(&mut client, "pinned:", 0..50), 50);
+    assert_eq!(count(&mut client, "flash_unreadable_values"), 0);
+}
+
+#[test]
+fn each_policy_spills_its_victims() {
+    for policy in ["allkeys-lfu", "allkeys-random"] {
+        let disk = Disk::new();
+        let (_server, mut client) = disk.start(&[SMALL, &["--maxmemory-policy", policy]].concat());
+        let written = fill(&mut client, LIMIT_BYTES);
+        assert_eq!(keys(&mut client) + count(&mut client, "evicted_keys"), written, "{policy}");
+        assert_eq!(count(&mut client, "evicted_keys"), count(&mut client, "flash_refused_values"), "{policy}");
+    }
+}
+
+#[test]
+fn short_edited_and_expiring_values_are_evicted() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.start(SMALL);
+    let long = value(0);
+    for number in 0..1000 {
+        let requests = [
+            encode(&["SET", &format!("short:{number}"), &long[..500]]),
+            encode(&["SETRANGE", &format!("edited:{number}"), "0", &long]),
+            encode(&["SET", &format!("expiring:{number}"), &long, "EX", "20"]),
+        ];
+        client.send_raw(&requests.concat());
+        for _ in requests {
+            assert!(!client.reply().is_error());
+        }
+    }
+    assert!(count(&mut client, "evicted_keys") > 0);
+    assert_eq!(count(&mut client, "flash_spilled_values"), 0);
+}
+
+#[test]
+fn stubs_leave_half_of_the_memory_and_never_cause_a_refusal() {
+    let disk = Disk::new();
+    let flags = ["--maxmemory", "1mb", "--flash-size", "8mb", "--debug-spill-all", "yes"];
+    let (_server, mut client) = disk.start(&flags);
+    for start in (0..8000).step_by(100) {
+        let request = |number| encode(&["SET", &format!("{number:0200}"), "value"]);
+        client.send_raw(&(start..start + 100).map(request).collect::<Vec<_>>().concat());
+        for _ in 0..100 {
+            client.expect("OK");
+        }
+    }
+    wait_until("the stubs have their share", || {
+        count(&mut client, "flash_values") == keys(&mut client) && count(&mut client, "flash_stub_bytes") <= 1 << 19
+    });
+    assert!(keys(&mut client) > 1000);
+}
+
+#[test]
+fn the_budget_bounds_the_writes() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    client.check("CONFIG SET flash-daily-writes 1kb", "OK");
+    let spilled = count(&mut client, "flash_spilled_values");
+    write(&mut client, "later:", 0..10);
+    assert_eq!(count(&mut client, "flash_spilled_values"), spilled);
+    assert_eq!(count(&mut client, "flash_refused_values"), 10);
+}
+
+#[test]
+fn values_return_to_memory_when_their_keys_become_protected() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    let wait_for_stubs = |client: &mut Client, stubs: usize| {
+        wait_until(&format!("{stubs} stubs are left"), || count(client, "flash_values") == stubs);
+    };
+    client.check("PREFIX SET key:1 EVICT no", "OK");
+    wait_for_stubs(&mut client, KEYS - 11);
+    client.check_all(
+        "
+        EXPIRE key:2 1000 => 1
+        EXPIRE key:3 1000 => 1
+        CONFIG SET maxmemory-policy volatile-lru => OK
+        ",
+    );
+    wait_for_stubs(&mut client, 2);
+    client.check("PERSIST key:2", "1");
+    wait_for_stubs(&mut client, 1);
+    client.check("CONFIG SET maxmemory-policy noeviction", "OK");
+    wait_for_stubs(&mut client, 0);
+    client.check("DEBUG FLASH-FAULT ERRORS", "OK");
+    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
+}
