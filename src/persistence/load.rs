@@ -314,7 +314,12 @@ impl Loader<'_> {
     }
 
     /// The error is the reason why the key is skipped.
-    fn decode<'k>(&self, db: usize, key: KeyRecord<'k>, is_stub: bool) -> Result<LoadedKey<'k>, &'static str> {
+    fn decode<'k>(
+        &self,
+        db: usize,
+        key: KeyRecord<'k>,
+        is_stub: bool,
+    ) -> Result<LoadedKey<'k>, &'static str> {
         let invalid = |_| "invalid value";
         let value = match key.kind {
             kind::STRING if is_stub => {

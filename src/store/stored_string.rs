@@ -25,7 +25,12 @@ pub enum StoredString<'a> {
 impl<'a> StoredString<'a> {
     /// The string of an entry; `None` if the value has another type.
     #[inline(always)]
-    pub(crate) fn of(cell: &'a [u8], objects: &'a ObjectTable, frames: &'a Frames, stubs: &'a Stubs) -> Option<Self> {
+    pub(crate) fn of(
+        cell: &'a [u8],
+        objects: &'a ObjectTable,
+        frames: &'a Frames,
+        stubs: &'a Stubs,
+    ) -> Option<Self> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
             EntryKind::Compressed => Some(match as_stub(entry::payload(cell)) {

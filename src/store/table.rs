@@ -177,7 +177,9 @@ impl EntryTable {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
             EntryKind::Inline | EntryKind::Packed => Belongings::default(),
-            EntryKind::Object => Belongings { object: Some(entry::object_number(cell)), ..Belongings::default() },
+            EntryKind::Object => {
+                Belongings { object: Some(entry::object_number(cell)), ..Belongings::default() }
+            }
             EntryKind::Compressed => {
                 let payload = entry::payload(cell);
                 if let Some(stub) = as_stub(payload) {

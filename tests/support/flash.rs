@@ -3,7 +3,8 @@
 use std::env;
 
 /// Flags of a server that spills the strings of each command. Its file is in `dir`, or else in its working directory.
-pub const SPILL_ALL: &[&str] = &["--flash-size", "64mb", "--flash-daily-writes", "1024gb", "--debug-spill-all", "yes"];
+pub const SPILL_ALL: &[&str] =
+    &["--flash-size", "64mb", "--flash-daily-writes", "1024gb", "--debug-spill-all", "yes"];
 /// Puts the file into the working directory, which each server of the harness has for itself.
 pub const OWN_DIR: &[&str] = &["--flash-dir", "."];
 

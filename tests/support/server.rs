@@ -40,7 +40,8 @@ impl Server {
     pub fn start(flags: &[&str]) -> Server {
         let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| OURS.to_owned());
         let is_ours = program.ends_with("/larder");
-        let added = if is_ours { [compression::flags(flags), flash::flags(flags)].concat() } else { Vec::new() };
+        let added =
+            if is_ours { [compression::flags(flags), flash::flags(flags)].concat() } else { Vec::new() };
         let mut server = Server::start_program(&program, &[added.as_slice(), flags].concat());
         server.is_ours = is_ours;
         server

@@ -8,7 +8,8 @@
 
 use crate::exporter::scrape::Scrape;
 use crate::exporter::series::{
-    IntoSeries, Series, Value, by_label, flash_read_durations, load_durations, ms_as_seconds, ns_as_seconds, without_empty,
+    IntoSeries, Series, Value, by_label, flash_read_durations, load_durations, ms_as_seconds, ns_as_seconds,
+    without_empty,
 };
 use crate::readiness::readiness;
 use larder_base::os::{OS, OperatingSystem};

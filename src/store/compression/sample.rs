@@ -86,7 +86,9 @@ impl Sample {
             self.draws += 1;
             let is_raw = entry::is_raw(table.arena.cell(handle));
             let Some(string) = table.string(handle) else { continue };
-            if table.cold(handle).is_some() || !db.compressor.may_sample(table.key(handle), string.len(), is_raw) {
+            if table.cold(handle).is_some()
+                || !db.compressor.may_sample(table.key(handle), string.len(), is_raw)
+            {
                 continue;
             }
             self.drawn_bytes += string.stored_bytes() as u64;

@@ -124,7 +124,8 @@ impl Db {
     /// The memory that [`Db::expand`] would add; `None` if the entry has neither a frame nor a stub.
     #[inline]
     pub fn expansion_bytes(&self, found: Found) -> Option<usize> {
-        let is_compressed = matches!(self.string(found), Some(StoredString::Compressed(_) | StoredString::Cold(_)));
+        let is_compressed =
+            matches!(self.string(found), Some(StoredString::Compressed(_) | StoredString::Cold(_)));
         is_compressed.then(|| self.table.saved_bytes(self.handle(found)))
     }
 

@@ -104,8 +104,14 @@ impl Db {
         }
         let is_first = self.observers.is_active() && is_unread(cell);
         let is_hot = !entry::touch(cell, access_clock(now_ms));
-        let result =
-            with(ReadEntry { found, is_hot, cell, objects: &self.table.objects, frames: &self.table.frames, stubs: &self.table.stubs });
+        let result = with(ReadEntry {
+            found,
+            is_hot,
+            cell,
+            objects: &self.table.objects,
+            frames: &self.table.frames,
+            stubs: &self.table.stubs,
+        });
         if is_first {
             self.log_first_access(found.handle);
         }

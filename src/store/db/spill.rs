@@ -32,8 +32,10 @@ impl Db {
     #[inline(never)]
     pub(crate) fn spill(&mut self, handle: Handle, queue: Queue) -> bool {
         let Some(value) = self.append_record(handle, queue) else { return false };
-        self.convert(handle, |db, key, found, metadata| db.put_stub(key, found, &value, metadata, Write::Form))
-            .is_ok()
+        self.convert(handle, |db, key, found, metadata| {
+            db.put_stub(key, found, &value, metadata, Write::Form)
+        })
+        .is_ok()
     }
 
     fn append_record(&self, handle: Handle, queue: Queue) -> Option<ColdValue> {
@@ -81,7 +83,8 @@ impl Db {
         write: Write,
     ) -> Result<(), ArenaFull> {
         let payload = value.stub.encode();
-        let content = EntryContent { kind: EntryKind::Compressed, key: key.bytes, payload: &payload, metadata };
+        let content =
+            EntryContent { kind: EntryKind::Compressed, key: key.bytes, payload: &payload, metadata };
         // The observers of the write may read the value, so it counts before.
         let share = self.table.stubs.add(value, key.bytes.len());
         let result = self.replace_value(key, found, &content, write);
@@ -124,7 +127,8 @@ impl Db {
         match record.and_then(|record| value.plain(record)) {
             Ok(plain) => {
                 // If the arena is full, the entry keeps its stub.
-                let _ = self.convert(handle, |db, key, _, metadata| db.put_read(key, handle, &plain, metadata));
+                let _ =
+                    self.convert(handle, |db, key, _, metadata| db.put_read(key, handle, &plain, metadata));
             }
             Err(ReadError::TimedOut) if self.is_protected(handle) => return Err(ReadError::TimedOut),
             Err(error) => {

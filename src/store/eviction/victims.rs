@@ -162,7 +162,9 @@ impl<'a> Evictor<'a> {
     /// Whether an entry is followed, pinned or a stub.
     fn is_spared(&self, handle: Handle) -> bool {
         let Db { table, observers, eviction, .. } = &*self.db;
-        observers.follows_entry(table, handle) || eviction.is_pinned(table, handle) || table.cold(handle).is_some()
+        observers.follows_entry(table, handle)
+            || eviction.is_pinned(table, handle)
+            || table.cold(handle).is_some()
     }
 
     /// Returns a victim of `volatile-ttl`, or stops the slice if it expires after the deadline.

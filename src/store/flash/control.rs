@@ -125,7 +125,8 @@ impl Keyspace {
         if flash.lacks_buffers(step_bytes as usize) {
             return Some(true);
         }
-        let tolerated_bytes = self.excess_bytes().saturating_sub_unsigned(step_bytes).max(self.tolerated_import_bytes());
+        let tolerated_bytes =
+            self.excess_bytes().saturating_sub_unsigned(step_bytes).max(self.tolerated_import_bytes());
         let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
         Some(self.evict_to(tolerated_bytes, shard, 0, lock).is_ok())
     }

@@ -80,7 +80,8 @@ impl StubLoader {
         let rebase = self.rebase.ok_or("on a flash file that is missing or was written since")?;
         let location = rebase.apply(stub.location).filter(|location| location.position >= tier.flash.floor());
         let location = location.ok_or("no room within the flash file")?;
-        let mut value = ColdValue { stub: Stub { location, frame: None }, dictionary: None, tier: Arc::clone(tier) };
+        let mut value =
+            ColdValue { stub: Stub { location, frame: None }, dictionary: None, tier: Arc::clone(tier) };
         if let Some(frame) = stub.frame {
             let dictionary = self.dictionaries[usize::from(frame.dictionary)].clone();
             let dictionary = dictionary.ok_or("on the flash tier without their dictionary")?;

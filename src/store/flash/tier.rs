@@ -92,8 +92,10 @@ impl Tier {
 
     /// Whether a record of this length, with this expiration, is worth a write.
     pub(crate) fn wants(&self, record_bytes: usize, expires_at_ms: Option<u64>) -> bool {
-        let is_lasting = expires_at_ms.is_none_or(|ms| ms >= self.now_ms.load(Ordering::Relaxed) + TTL_MS_MIN);
-        record_bytes <= RECORD_BYTES_MAX && (self.spills_all || record_bytes >= SPILLED_BYTES_MIN && is_lasting)
+        let is_lasting =
+            expires_at_ms.is_none_or(|ms| ms >= self.now_ms.load(Ordering::Relaxed) + TTL_MS_MIN);
+        record_bytes <= RECORD_BYTES_MAX
+            && (self.spills_all || record_bytes >= SPILLED_BYTES_MIN && is_lasting)
     }
 
     /// The stubs of all shards, and the lowest floor that they have all reached.

@@ -165,10 +165,7 @@ fn stubs_expire_once_and_keep_their_stale_window_and_tags() {
 fn compressed_values_outlast_their_dictionary_and_a_flush_drops_them() {
     let disk = Disk::new();
     let (_server, mut client) = disk.with_cold_keys(&["--debug-compress-all", "yes"]);
-    let dictionaries = count(&mut client, "compression_dictionaries");
-    wait_until("there is a newer dictionary", || {
-        count(&mut client, "compression_dictionaries") >= dictionaries.clamp(2, 8)
-    });
+    wait_until("there is a newer dictionary", || count(&mut client, "compression_dictionaries") >= 2);
     assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
     client.check("FLUSHALL", "OK");
     write(&mut client, "key:", 50..KEYS);

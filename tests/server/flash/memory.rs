@@ -23,7 +23,9 @@ pub(super) fn fill(client: &mut Client, bytes: usize) -> usize {
             return written;
         }
         assert!(written * VALUE_BYTES < 4 * (bytes + LIMIT_BYTES), "only {spilled_bytes} bytes are spilled");
-        wait_until("the disk keeps up", || count(client, "flash_written_bytes") + (32 << 10) >= spilled_bytes);
+        wait_until("the disk keeps up", || {
+            count(client, "flash_written_bytes") + (32 << 10) >= spilled_bytes
+        });
     }
 }
 
@@ -56,7 +58,11 @@ fn each_policy_spills_its_victims() {
         let (_server, mut client) = disk.start(&[SMALL, &["--maxmemory-policy", policy]].concat());
         let written = fill(&mut client, LIMIT_BYTES);
         assert_eq!(keys(&mut client) + count(&mut client, "evicted_keys"), written, "{policy}");
-        assert_eq!(count(&mut client, "evicted_keys"), count(&mut client, "flash_refused_values"), "{policy}");
+        assert_eq!(
+            count(&mut client, "evicted_keys"),
+            count(&mut client, "flash_refused_values"),
+            "{policy}"
+        );
     }
 }
 
@@ -93,7 +99,8 @@ fn stubs_leave_half_of_the_memory_and_never_cause_a_refusal() {
         }
     }
     wait_until("the stubs have their share", || {
-        count(&mut client, "flash_values") == keys(&mut client) && count(&mut client, "flash_stub_bytes") <= 1 << 19
+        count(&mut client, "flash_values") == keys(&mut client)
+            && count(&mut client, "flash_stub_bytes") <= 1 << 19
     });
     assert!(keys(&mut client) > 1000);
 }

@@ -25,7 +25,8 @@ use crate::support::server::{Server, wait_until};
 use larder::base::rng::Rng;
 
 /// Flags of a server that spills at once. Its write buffers hold more than 3 MB, each of them 252 KB.
-const EAGER: &[&str] = &["--maxmemory", "256mb", "--flash-size", "16mb", "--debug-spill-all", "yes", "--threads", "1"];
+const EAGER: &[&str] =
+    &["--maxmemory", "256mb", "--flash-size", "16mb", "--debug-spill-all", "yes", "--threads", "1"];
 /// Length of each value.
 const VALUE_BYTES: usize = 2000;
 /// Keys of a server that [`Disk::with_cold_keys`] starts.

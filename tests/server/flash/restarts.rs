@@ -12,7 +12,8 @@ use crate::support::server::{Server, reserve_port, wait_until};
 #[track_caller]
 fn refusal(disk: &Disk, size: &str) -> String {
     let port = reserve_port().to_string();
-    let output = larder(&["--port", &port, "--metrics-port", "0", "--dir", disk.path(), "--flash-size", size]);
+    let output =
+        larder(&["--port", &port, "--metrics-port", "0", "--dir", disk.path(), "--flash-size", size]);
     assert!(!output.status.success());
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
@@ -21,7 +22,8 @@ fn refusal(disk: &Disk, size: &str) -> String {
 fn a_restart_keeps_the_tier_and_reads_no_values() {
     let disk = Disk::new();
     let (mut server, mut client) = disk.with_cold_keys(&[]);
-    client.check_all("DEL key:0 => 1\nEXPIRE key:1 1000 => 1\nSET tagged value TAGS 1 t => OK\nSELECT 3 => OK");
+    client
+        .check_all("DEL key:0 => 1\nEXPIRE key:1 1000 => 1\nSET tagged value TAGS 1 t => OK\nSELECT 3 => OK");
     // These are still in a write buffer.
     write(&mut client, "late:", 0..10);
     for _ in 0..2 {
@@ -183,7 +185,8 @@ fn a_file_that_cannot_be_used_ends_the_start() {
 
 #[test]
 fn a_tier_needs_a_directory_and_a_single_server() {
-    let error = |flags: &[&str]| served(&[&["--flash-size", "1gb"], flags].concat(), &[]).err().unwrap_or_default();
+    let error =
+        |flags: &[&str]| served(&[&["--flash-size", "1gb"], flags].concat(), &[]).err().unwrap_or_default();
     assert!(error(&[]).contains("requires dir or flash-dir"));
     assert!(error(&["--dir", "data", "--cluster-enabled", "yes"]).contains("a cluster node cannot have"));
     assert_eq!(error(&["--flash-dir", "data"]), "");

@@ -79,7 +79,12 @@ const SECTIONS: &[InfoSection] = &[
         visibility: SectionVisibility::Always,
         write: sections::compression,
     },
-    InfoSection { name: "flash", title: "Flash", visibility: SectionVisibility::Always, write: sections::flash },
+    InfoSection {
+        name: "flash",
+        title: "Flash",
+        visibility: SectionVisibility::Always,
+        write: sections::flash,
+    },
     InfoSection {
         name: "persistence",
         title: "Persistence",

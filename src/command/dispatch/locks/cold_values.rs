@@ -30,7 +30,8 @@ use larder_store::key::Key;
 /// keys that have changed during a wait. Beyond that a request is not retried again.
 const HELD_REQUESTS_MAX: usize = 3;
 /// The error of a key that became protected on the disk. A request that is retried returns it, too, but does not reply.
-const NO_ANSWER: Error = Error::Fixed("ERR the value is on the flash disk, which does not answer; try again later");
+const NO_ANSWER: Error =
+    Error::Fixed("ERR the value is on the flash disk, which does not answer; try again later");
 
 /// Makes a client retry its request.
 struct Resume(Arc<Client>);
@@ -157,7 +158,8 @@ pub fn read_ahead<'r>(worker: &WorkerLocal, session: &mut Session, requests: imp
             let key = keyspace.map_of(session.db).key(name);
             if pending.reads.bytes() < keyspace.flash_read_bytes_max()
                 && let Some(shard) = keyspace.try_lock(key.shard)
-                && let Some(cold) = shard.existing_db(session.db).and_then(|db| db.cold(&key, worker.state.now_ms))
+                && let Some(cold) =
+                    shard.existing_db(session.db).and_then(|db| db.cold(&key, worker.state.now_ms))
             {
                 pending.reads.start(cold, &waker);
             }
