@@ -161,7 +161,7 @@ impl Keyspace {
     }
 
     /// Evicts stubs for a write that has found no other victim, until they have freed `bytes`. `lock` returns `None` for a
-    /// busy shard. Returns whether it has evicted any.
+    /// busy shard. Returns whether another search may free memory.
     #[cold]
     pub(crate) fn evict_stubs<'a>(
         &'a self,
@@ -171,6 +171,11 @@ impl Keyspace {
     ) -> bool {
         if !self.has_flash() {
             return false;
+        }
+        // The search may have filled a main queue after it had found that empty. One value frees as much as many stubs.
+        let has_queued = |shard: ShardGuard<'_>| shard.dbs().any(|(_, db)| db.eviction.queues.entries() > 0);
+        if (0..self.shards()).filter_map(lock).any(has_queued) {
+            return true;
         }
         for number in (own..self.shards()).chain(0..own) {
             let Some(mut guard) = lock(number).filter(|_| !self.is_reserved(number)) else { continue };

@@ -512,11 +512,15 @@ impl Keyspace {
             if bytes <= 0 {
                 break;
             }
-            if search.run_slice(bytes + headroom_bytes, slices == 0, &lock).is_none()
-                && !self.evict_stubs(shard, (bytes + headroom_bytes) as usize, &lock)
-            {
+            if search.run_slice(bytes + headroom_bytes, slices == 0, &lock).is_none() {
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
-                return if search.has_skipped_shards() { Ok(()) } else { Err(OutOfMemory) };
+                if search.has_skipped_shards() {
+                    return Ok(());
+                }
+                if !self.evict_stubs(shard, (bytes + headroom_bytes) as usize, &lock) {
+                    return Err(OutOfMemory);
+                }
+                search = VictimSearch::new(self, shard);
             }
         }
         Ok(())

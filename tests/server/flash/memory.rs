@@ -46,7 +46,8 @@ fn a_full_cache_fills_its_file_and_drops_the_oldest_values() {
     assert!(count(&mut client, "used_memory") < 2 * LIMIT_BYTES);
     // Each read displaces another value, which moves the ring on. So the newest keys come first.
     let newest = written - 2 * LIMIT_BYTES / VALUE_BYTES..written;
-    assert!(verify(&mut client, "key:", newest) > LIMIT_BYTES / VALUE_BYTES);
+    let missing = newest.len() - verify(&mut client, "key:", newest);
+    assert!(missing <= count(&mut client, "flash_refused_values"), "{missing} keys are missing");
     assert_eq!(verify(&mut client, "pinned:", 0..50), 50);
     assert_eq!(count(&mut client, "flash_unreadable_values"), 0);
 }
