@@ -10,7 +10,7 @@
 //! - [`types`], [`choices`], [`persistence`], [`buffer_limits`]: value types, their parsing and printing
 //! - [`file`](mod@file), [`environment`]: the TOML file, and the variables
 //! - [`sources`]: precedence of flags, environment and file
-//! - `rules`, `flash`: the prefix rules, and the flash tier
+//! - `rules`: the prefix rules
 //! - [`secret`], [`tls`]: passwords and certificates, and their files
 //! - [`error`]: invalid values and settings
 //! - [`store`]: the published snapshot, CONFIG GET and SET
@@ -23,7 +23,6 @@ pub mod container;
 pub mod environment;
 pub mod error;
 pub mod file;
-mod flash;
 pub mod param;
 pub mod params;
 mod persistence;

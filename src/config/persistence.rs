@@ -1,8 +1,16 @@
-//! Value types of the parameters for snapshots and for replication from Redis.
+//! Value types of the parameters for snapshots and for replication from Redis; the file and the budget of the flash tier.
 
+use std::path::{Path, PathBuf};
+
+use crate::Config;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::Value;
+
+/// Name of the flash tier's file.
+const FLASH_FILE: &str = "larder.flash";
+/// The default budget is this many times the size of the file. With one, values that were never read could not fill it.
+const DAILY_FILLINGS: u64 = 2;
 
 /// A name without a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,5 +93,32 @@ impl Value for HostAndPort {
 
     fn expects(_: &ValueKind) -> String {
         String::from("a host and a port, such as `redis.example.com 6379`")
+    }
+}
+
+impl Config {
+    /// The file of the flash tier; `None` without a tier.
+    pub fn flash_path(&self) -> Option<PathBuf> {
+        let dir = if self.flash_dir.is_empty() { &self.dir } else { &self.flash_dir };
+        (self.flash_size != 0 && !dir.is_empty()).then(|| Path::new(dir).join(FLASH_FILE))
+    }
+
+    /// The bytes that the flash tier may write in a day.
+    pub fn flash_daily_bytes(&self) -> u64 {
+        match self.flash_daily_writes {
+            0 => self.flash_size.saturating_mul(DAILY_FILLINGS),
+            bytes => bytes,
+        }
+    }
+
+    /// The reason why this server cannot have the flash tier that it asks for, if it cannot.
+    pub(super) fn flash_mistake(&self) -> Option<&'static str> {
+        if self.flash_size == 0 {
+            None
+        } else if self.is_clustered() {
+            Some("flash-size: a cluster node cannot have a flash tier; remove it, or run a single server")
+        } else {
+            self.flash_path().is_none().then_some("flash-size: requires dir or flash-dir, for its file")
+        }
     }
 }
