@@ -8,7 +8,7 @@ use tracing::info;
 
 use super::codec::{self, Dictionary, Encoder};
 use super::frames::Totals;
-use super::sample::{Sample, TRAINING_BYTES};
+use super::sample::{Sample, training_bytes};
 use super::schedule::{Outcome, Written};
 use super::shared::SharedState;
 use super::status::{CompressionStats, Estimate, Mode, State};
@@ -253,7 +253,8 @@ impl Keyspace {
 
     /// Trains on a sample, and tests the result against the `present` dictionary. `None` if there are too few strings.
     fn try_dictionary(&self, present: Option<&Encoder>, seed: u64) -> Result<Option<Trained>, &'static str> {
-        let sample = Sample::draw(self, TRAINING_BYTES, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed));
+        let bytes = training_bytes(self.limit_bytes());
+        let sample = Sample::draw(self, bytes, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed));
         if sample.training.len() < VALUES_MIN {
             return Ok(None);
         }

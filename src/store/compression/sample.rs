@@ -11,10 +11,14 @@ use crate::entry;
 use crate::keyspace::Keyspace;
 use larder_base::rng::Rng;
 
-/// Bytes of the values to train on. A quarter of this loses up to 3 %.
+/// Bytes of the values to train on.
 pub(super) const TRAINING_BYTES: usize = 1 << 20;
-/// Longest part of one value in the sample. A dictionary helps most at the start of a value.
-const VALUE_BYTES_MAX: usize = 16 * 1024;
+/// The same in the smallest caches, where the memory of a training would be a large part of all. That loses up to 3 %.
+const TRAINING_BYTES_MIN: usize = TRAINING_BYTES / 4;
+/// Between these two, the values take this part of the limit.
+const TRAINING_SHARE: u64 = 64;
+/// One value takes at most this part of the sample. A dictionary helps most at the start of a value.
+const VALUE_SHARE: usize = 64;
 /// One value in this many is kept from the training, to test its result.
 const TESTED_PERIOD: usize = 5;
 /// Entries that are drawn under one hold of a lock, unless they have this many bytes before.
@@ -28,6 +32,8 @@ const STEPS_MAX: usize = 4096;
 pub(super) struct Sample {
     pub(super) training: Values,
     tested: Values,
+    /// Longest part of one value.
+    value_bytes_max: usize,
     /// The whole length of each tested value.
     tested_lengths: Vec<usize>,
     /// The database and the hash of each key. A value that came up four times would look like a common one.
@@ -46,6 +52,14 @@ struct Part {
     entries: u64,
 }
 
+/// The bytes of values that a cache with this limit trains on. A limit of 0 is none.
+pub(super) fn training_bytes(limit_bytes: u64) -> usize {
+    match limit_bytes {
+        0 => TRAINING_BYTES,
+        _ => (limit_bytes / TRAINING_SHARE).clamp(TRAINING_BYTES_MIN as u64, TRAINING_BYTES as u64) as usize,
+    }
+}
+
 impl Sample {
     /// Draws about `training_bytes` to train on, and a quarter of that to test. Skips shards that stay locked for
     /// `wait`. The caller must hold no lock.
@@ -57,8 +71,10 @@ impl Sample {
                 parts.push(Part { shard, db: number, entries: db.table.index.entries() as u64 });
             }
         }
+        let value_bytes_max = training_bytes.max(TRAINING_BYTES_MIN) / VALUE_SHARE;
         let mut sample = Self {
-            training: Values::with_capacity(training_bytes + BYTES_PER_STEP + VALUE_BYTES_MAX),
+            training: Values::with_capacity(training_bytes + BYTES_PER_STEP + value_bytes_max),
+            value_bytes_max,
             entries: parts.iter().map(|part| part.entries).sum(),
             ..Self::default()
         };
@@ -105,7 +121,7 @@ impl Sample {
     }
 
     fn add(&mut self, value: &[u8]) {
-        let start = &value[..value.len().min(VALUE_BYTES_MAX)];
+        let start = &value[..value.len().min(self.value_bytes_max)];
         if self.keys.len().is_multiple_of(TESTED_PERIOD) {
             self.tested.push(start);
             self.tested_lengths.push(value.len());

@@ -19,8 +19,9 @@ const RUN_BYTES: usize = 8;
 const SHARING_VALUES_MIN: u8 = 4;
 /// With fewer values, few runs would stay.
 pub(super) const VALUES_MIN: usize = 16;
-/// Bits of the hash by which fastCover counts runs. Its tables take ten bytes for each value of the hash.
-const HASH_BITS: u32 = 17;
+/// The hash by which fastCover counts runs has a value for each this many bytes of the sample. Each takes ten bytes.
+const BYTES_PER_HASH: usize = 8;
+const HASH_BITS_MIN: u32 = 15;
 /// fastCover tries one length of pieces more than this, from 50 to 2,000 bytes.
 const LENGTH_STEPS: u32 = 4;
 /// The place of a dictionary's ID. Without one, frames have none either.
@@ -83,7 +84,7 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
     let mut parameters = ZDICT_fastCover_params_t {
         k: 0,
         d: RUN_BYTES as u32,
-        f: HASH_BITS,
+        f: (values.bytes.len() / BYTES_PER_HASH).max(1).ilog2().max(HASH_BITS_MIN),
         steps: LENGTH_STEPS,
         nbThreads: 1,
         splitPoint: 0.75,
