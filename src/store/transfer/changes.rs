@@ -8,12 +8,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::db::StoredString;
 use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
 use crate::key::Key;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::observe::change::{Change, Edit};
+use crate::stored_string::StoredString;
 use crate::transfer::block::{Block, put_frame};
 use crate::transfer::encode::EntryEncoder;
 use crate::transfer::log::{ReplicationLog, SealCost, UNIT_BYTES_MAX};
