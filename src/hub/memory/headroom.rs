@@ -50,6 +50,8 @@ const CLIENTS_RELEASE_DIVISOR: u64 = 64;
 const RESERVED_INITIAL_DIVISOR: u64 = 16;
 /// The store counts as full after an eviction, or when less than this part of `maxmemory` is free.
 const FULL_DIVISOR: u64 = 64;
+/// Up to this limit, freed pages return to the system at once. Fast writes free more than the allowance before they would.
+const SMALL_LIMIT_BYTES: u64 = 32 << 20;
 /// Freed pages are kept longer while resident memory is below this part of `maxmemory`.
 const TIGHT_DIVISOR: u64 = 2;
 /// Each adjustment adds this part of the excess to the reserve. The whole would evict too many keys, because
@@ -187,7 +189,8 @@ impl MemoryHeadroom {
     }
 
     fn set_client_bytes(&self, last: &mut LastAdjustment, bytes: u64) {
-        let release = if bytes > last.limit_bytes / ALLOWANCE_DIVISOR {
+        let is_small = (1..=SMALL_LIMIT_BYTES).contains(&last.limit_bytes);
+        let release = if is_small || bytes > last.limit_bytes / ALLOWANCE_DIVISOR {
             PageRelease::Immediate
         } else if last.is_tight {
             PageRelease::Delayed

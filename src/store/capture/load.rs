@@ -54,7 +54,7 @@ impl Keyspace {
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
         self.train_if_needed(wanted_bytes);
-        self.wait_for_flash(wanted_bytes);
+        let _turn = self.wait_for_flash(wanted_bytes);
         let lock = |victim| Some(self.lock(victim));
         if self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock) == Err(OutOfMemory) {
             return keys.drain(..).count();

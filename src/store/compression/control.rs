@@ -382,9 +382,10 @@ impl Keyspace {
         lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> bool {
         let mut busy = ShardSet::EMPTY;
-        // A dictionary takes its memory before it saves any, and in a small cache that is more than the share.
+        // In a small cache, the new dictionary alone exceeds the share. And the trainer's memory may have raised the reserve.
+        let taken_bytes = self.compression.bytes() + self.reserved_bytes();
         let tolerated_bytes =
-            self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE + self.compression.bytes().cast_signed();
+            self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE + taken_bytes.cast_signed();
         for _ in 0..slices {
             // The sweep does not keep up with the writes, or an operator has lowered the limit.
             if excess_bytes() - wanted_bytes > tolerated_bytes {

@@ -13,12 +13,12 @@ use larder_base::rng::Rng;
 
 /// Bytes of the values to train on.
 pub(super) const TRAINING_BYTES: usize = 1 << 20;
-/// The same in the smallest caches, where the memory of a training would be a large part of all. That loses up to 3 %.
-const TRAINING_BYTES_MIN: usize = TRAINING_BYTES / 4;
+/// The same in the smallest caches, where the memory of a training would be a large part of all.
+const TRAINING_BYTES_MIN: usize = TRAINING_BYTES / 2;
 /// Between these two, the values take this part of the limit.
-const TRAINING_SHARE: u64 = 64;
-/// One value takes at most this part of the sample. A dictionary helps most at the start of a value.
-const VALUE_SHARE: usize = 64;
+const TRAINING_SHARE: u64 = 32;
+/// Longest part of one value in the sample. A dictionary helps most at the start of a value.
+const VALUE_BYTES_MAX: usize = 16 * 1024;
 /// One value in this many is kept from the training, to test its result.
 const TESTED_PERIOD: usize = 5;
 /// Entries that are drawn under one hold of a lock, unless they have this many bytes before.
@@ -32,8 +32,6 @@ const STEPS_MAX: usize = 4096;
 pub(super) struct Sample {
     pub(super) training: Values,
     tested: Values,
-    /// Longest part of one value.
-    value_bytes_max: usize,
     /// The whole length of each tested value.
     tested_lengths: Vec<usize>,
     /// The database and the hash of each key. A value that came up four times would look like a common one.
@@ -71,10 +69,8 @@ impl Sample {
                 parts.push(Part { shard, db: number, entries: db.table.index.entries() as u64 });
             }
         }
-        let value_bytes_max = training_bytes.max(TRAINING_BYTES_MIN) / VALUE_SHARE;
         let mut sample = Self {
-            training: Values::with_capacity(training_bytes + BYTES_PER_STEP + value_bytes_max),
-            value_bytes_max,
+            training: Values::with_capacity(training_bytes + BYTES_PER_STEP + VALUE_BYTES_MAX),
             entries: parts.iter().map(|part| part.entries).sum(),
             ..Self::default()
         };
@@ -121,7 +117,7 @@ impl Sample {
     }
 
     fn add(&mut self, value: &[u8]) {
-        let start = &value[..value.len().min(self.value_bytes_max)];
+        let start = &value[..value.len().min(VALUE_BYTES_MAX)];
         if self.keys.len().is_multiple_of(TESTED_PERIOD) {
             self.tested.push(start);
             self.tested_lengths.push(value.len());

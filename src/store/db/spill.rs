@@ -27,6 +27,11 @@ impl Db {
         self.eviction.protects(&self.table, &self.observers, handle)
     }
 
+    /// As [`Db::is_protected`], for a key. It is false if the key does not exist.
+    pub fn protects(&self, key: &Key<'_>) -> bool {
+        self.table.peek(key).is_some_and(|handle| self.is_protected(handle))
+    }
+
     /// Replaces the string of an entry that may be evicted with a stub. `queue` is the one that the entry was in.
     /// Returns false, without a change, if the value does not suit the tier or the tier has no room for it.
     #[inline(never)]

@@ -10,6 +10,7 @@ use super::tier::{ShardReport, Tier, TierStats};
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
+use larder_base::lock::MutexGuard;
 use larder_flash::{Fault, Flash, OpenError, Options};
 
 /// Stubs may take this part of the limit. Beyond it the oldest go, so that values in use still have memory.
@@ -110,11 +111,19 @@ impl Keyspace {
         }
     }
 
-    /// Waits until the tier can take the values that a write of `wanted_bytes` would evict. It is for a thread that may wait.
-    pub(crate) fn wait_for_flash(&self, wanted_bytes: usize) {
-        if let Some(tier) = self.flash.get() {
-            tier.flash.wait_for_buffers(wanted_bytes);
-        }
+    /// Waits until the tier can take the values that a write of `wanted_bytes` would evict. It is for a thread that may wait,
+    /// and has no lock. Other such threads wait until it drops the result, because they would all count on the same buffers.
+    pub(crate) fn wait_for_flash(&self, wanted_bytes: usize) -> Option<MutexGuard<'_, ()>> {
+        let tier = self.flash.get()?;
+        let turn = tier.load_turn.lock();
+        tier.flash.wait_for_buffers(wanted_bytes);
+        Some(turn)
+    }
+
+    /// Whether values that may not be evicted can return from the disk to memory.
+    pub fn has_room_to_recall(&self) -> bool {
+        self.excess_bytes() < self.limit_bytes().cast_signed() / RECALL_EXCESS_SHARE
+            && !self.exceeds_pinned_share(0)
     }
 
     /// The eviction of a shard's maintenance, at the pace of the disk, so that a large excess does not overflow the write
@@ -138,8 +147,7 @@ impl Keyspace {
         tier.now_ms.store(now_ms, Ordering::Relaxed);
         let floor = tier.flash.floor();
         let limit_bytes = self.limit_bytes();
-        let has_room = self.excess_bytes() < limit_bytes.cast_signed() / RECALL_EXCESS_SHARE
-            && !self.exceeds_pinned_share(0);
+        let has_room = self.has_room_to_recall();
         let mut has_work = false;
         let mut report = ShardReport { floor, ..ShardReport::default() };
         for db in shard.dbs_mut() {

@@ -71,6 +71,8 @@ pub(crate) struct Tier {
     pub(super) reports: Mutex<Vec<ShardReport>>,
     /// Present after the tier was closed: its checkpoint, unless that has failed.
     pub(super) checkpoint: OnceLock<Option<String>>,
+    /// Held by a thread while it loads keys of a snapshot. This lock comes before those of the shards.
+    pub(super) load_turn: Mutex<()>,
     pub(crate) hits: AtomicU64,
     pub(crate) blocking_reads: AtomicU64,
     pub(crate) unreadable_values: AtomicU64,
@@ -84,6 +86,7 @@ impl Tier {
             now_ms: AtomicU64::new(now_ms),
             reports: Mutex::new(vec![ShardReport::default(); shards]),
             checkpoint: OnceLock::new(),
+            load_turn: Mutex::default(),
             hits: AtomicU64::new(0),
             blocking_reads: AtomicU64::new(0),
             unreadable_values: AtomicU64::new(0),

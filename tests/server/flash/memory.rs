@@ -53,6 +53,17 @@ fn a_full_cache_fills_its_file_and_drops_the_oldest_values() {
 }
 
 #[test]
+fn reads_of_protected_values_do_not_exceed_the_limit() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.start(SMALL);
+    let written = fill(&mut client, LIMIT_BYTES);
+    client.check("CONFIG SET maxmemory-policy noeviction", "OK");
+    let held = keys(&mut client);
+    assert_eq!(verify(&mut client, "key:", 0..written), held);
+    assert!(count(&mut client, "used_memory") < LIMIT_BYTES * 3 / 2);
+}
+
+#[test]
 fn each_policy_spills_its_victims() {
     for policy in ["allkeys-lfu", "allkeys-random"] {
         let disk = Disk::new();

@@ -86,9 +86,12 @@ pub(crate) fn install<'r>(
     for (command, args) in requests {
         for_each_read_key(command.spec, args, cx.worker.config(), |name| {
             let key = cx.data.key(name);
-            // The handler reads the values beyond the bound one by one, and they stay on the disk.
-            if let Some(cold) = cx.data.existing_db(&key).and_then(|db| db.cold(&key, now_ms))
+            // The handler reads the values beyond the bound one by one, and they stay on the disk. So do those that
+            // could not be evicted again, unless there is room for them.
+            if let Some(db) = cx.data.existing_db(&key)
+                && let Some(cold) = db.cold(&key, now_ms)
                 && bytes < bytes_max
+                && (!db.protects(&key) || cx.hub.keyspace.has_room_to_recall())
             {
                 bytes += cold.plain_bytes();
                 keys.push(key);
