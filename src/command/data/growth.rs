@@ -1,4 +1,4 @@
-//! Asks the store whether it has [room](larder_store::memory::growth) for a write, and adds up the writes of a transaction
+//! Asks the store whether it has [room](larder_store::keyspace::Keyspace::room_bytes) for a write, and adds up the writes of a transaction
 //! or script.
 //!
 //! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be larger than its request. In
