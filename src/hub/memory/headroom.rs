@@ -34,6 +34,10 @@ const ALLOWANCE_BYTES: u64 = 4 << 20;
 /// The same two allowances after a rebalance.
 const REBALANCE_DIVISOR: u64 = 8;
 const REBALANCE_BYTES: u64 = 16 << 20;
+/// A node with replicas keeps this much free for the next rebalance, but at most this part of `maxmemory`. Its new slots
+/// and copies may be larger than the old ones by chance. In a small cache, that exceeds the excess which a node tolerates.
+const SPARE_BYTES: u64 = 3 << 19;
+const SPARE_DIVISOR: u64 = 16;
 /// The first adjustments measure the memory of the empty server. The first one precedes the start of the workers.
 const BASELINE_ADJUSTMENTS: u64 = 2;
 /// The server counts as empty while its data and clients have less memory than this.
@@ -87,6 +91,10 @@ struct LastAdjustment {
     /// Whether resident memory was near enough to the limit that freed pages must return soon.
     is_tight: bool,
     release: PageRelease,
+    /// Whether this node has been in a cluster with replicas.
+    has_replicas: bool,
+    /// The part of the reserve that a rebalance may use.
+    spare_bytes: u64,
 }
 
 impl MemoryHeadroom {
@@ -129,13 +137,14 @@ impl MemoryHeadroom {
         let grown_bytes = self.grown_bytes();
         last.is_tight = limit_bytes != 0 && grown_bytes + ALLOWANCE_BYTES > limit_bytes / TIGHT_DIVISOR;
         self.set_client_bytes(&mut last, client_bytes);
-        let kept_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes);
+        let kept_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes + last.spare_bytes);
         let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
         // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
         let grown_bytes = grown_bytes + (client_bytes - needed_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
         let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
+        last.has_replicas |= keyspace.is_rebalanced();
         if evicted > 0 {
             keyspace.set_rebalanced(false);
         }
@@ -145,7 +154,9 @@ impl MemoryHeadroom {
         } else {
             next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full)
         };
-        keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes);
+        let keeps_spare = last.has_replicas && !keyspace.is_rebalanced() && limit_bytes >= LIMIT_MIN_BYTES;
+        last.spare_bytes = if keeps_spare { SPARE_BYTES.min(limit_bytes / SPARE_DIVISOR) } else { 0 };
+        keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes + last.spare_bytes);
         evicted
     }
 
