@@ -197,6 +197,7 @@ impl Keyspace {
         let present = state.setting.encoder.clone();
         let seed = state.trainings;
         drop(state);
+        let sampled_bytes = self.counted_bytes().max(USED_BYTES_MIN);
         let began_ns = thread_cpu_ns();
         let trained = self.try_dictionary(present.as_deref(), seed);
         compression.meter.cpu_ns.fetch_add(thread_cpu_ns() - began_ns, Ordering::Relaxed);
@@ -238,12 +239,15 @@ impl Keyspace {
         }
         // Writers wait as long as the schedule needs a training, so the sweep must have begun before it changes.
         drop(state);
-        self.visit_all_shards();
+        self.visit_shards_within(SAMPLE_LOCK_WAIT);
         self.publish_dictionary_bytes();
         let mut state = compression.state.lock();
         if state.epoch == epoch {
             let now_ms = state.now_ms;
             state.schedule.finish(outcome, now_ms);
+            if outcome == Outcome::TooFewStrings {
+                state.schedule.retry_after_growth(sampled_bytes);
+            }
         }
         drop(state);
         if let Ok(Some(trained)) = trained {
@@ -311,8 +315,12 @@ impl Keyspace {
 
     /// Brings all shards up to date, except those that a long command holds. These follow with their next maintenance.
     fn visit_all_shards(&self) {
+        self.visit_shards_within(BACKGROUND_LOCK_WAIT);
+    }
+
+    fn visit_shards_within(&self, wait: Duration) {
         for number in 0..self.shards() {
-            if let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) {
+            if let Some(mut shard) = self.try_lock_for(number, wait) {
                 self.update_shard(number, &mut shard);
             }
         }
@@ -392,7 +400,8 @@ impl Keyspace {
                 return false;
             }
             let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
-                return false;
+                // The sweep of a busy shard will free the memory a little later.
+                return !busy.is_empty();
             };
             let Some(mut shard) = lock(number) else {
                 busy.insert(number);

@@ -88,6 +88,8 @@ pub(super) struct Schedule {
     has_follow_up: bool,
     /// Drifts in a row that brought no better dictionary.
     false_drifts: u32,
+    /// The used memory above which a training that had too few strings is repeated.
+    retry_bytes: Option<u64>,
 }
 
 impl Schedule {
@@ -106,6 +108,7 @@ impl Schedule {
     pub(super) fn is_needed(&self, used_bytes: u64) -> bool {
         self.trained_ms.is_none()
             || self.has_drifted
+            || self.retry_bytes.is_some_and(|bytes| used_bytes > bytes)
             || self.has_follow_up && self.written.stored_bytes > used_bytes / 2
     }
 
@@ -117,6 +120,12 @@ impl Schedule {
             return self.is_needed(used_bytes) || self.written.stored_bytes > used_bytes;
         }
         self.is_needed(used_bytes) && passed_ms >= PAUSE_MIN_MS << self.false_drifts.min(u8::BITS)
+    }
+
+    /// Asks for another training when the memory has grown by a window from `used_bytes`. The writes during the last one
+    /// count for nothing else, and no more may follow.
+    pub(super) fn retry_after_growth(&mut self, used_bytes: u64) {
+        self.retry_bytes = Some(used_bytes + used_bytes / WINDOWS);
     }
 
     /// Notes the end of a training that began at about `now_ms`.

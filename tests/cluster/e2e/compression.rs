@@ -11,12 +11,13 @@ const BATCH: usize = 5_000;
 /// Distance between the numbers of the keys whose copies are compared.
 const SAMPLE_STEP: usize = 100;
 
-/// Writes orders until a node evicts. Returns their number.
+/// Writes orders until the nodes have evicted a tenth of them. Returns their number.
 fn fill(cluster: &Cluster) -> usize {
     for start in (0..TOO_MANY).step_by(BATCH) {
         let end = start + BATCH;
         cluster.fill((start..end).map(|number| (Kind::Order.key(number), Kind::Order.value(number))));
-        if cluster.running().into_iter().any(|node| count(&mut cluster.connect(node), "evicted_keys") > 0) {
+        let evicted_at = |node| count(&mut cluster.connect(node), "evicted_keys");
+        if cluster.running().into_iter().map(evicted_at).sum::<usize>() > end / 10 {
             return end;
         }
     }
