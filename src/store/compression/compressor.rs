@@ -62,6 +62,8 @@ pub(crate) struct SweepCursor {
     pub(super) cell: usize,
     /// Whether each frame is expanded, to find the damaged ones.
     pub(super) verifies: bool,
+    /// Whether the last slice had room for longer frames.
+    pub(super) may_grow: bool,
 }
 
 /// The state of one database in one shard; see the module.

@@ -41,6 +41,7 @@ impl<'a> Sweeper<'a> {
             self.db.compressor.sweep = Some(SweepCursor { verifies: true, ..SweepCursor::default() });
         }
         let Some(mut cursor) = self.db.compressor.sweep.take() else { return false };
+        cursor.may_grow = may_grow;
         let mut bytes = 0;
         while bytes < SLICE_BYTES {
             if cursor.block >= self.db.table.arena.block_count() {
@@ -62,7 +63,7 @@ impl<'a> Sweeper<'a> {
     /// Converts an entry that defragmentation has moved, because the sweep may have passed its new block. Returns the plain
     /// bytes that this has processed.
     pub(crate) fn follow_move(&mut self, handle: Handle) -> usize {
-        self.db.compressor.sweep.map_or(0, |cursor| self.convert(handle, cursor.verifies, false))
+        self.db.compressor.sweep.map_or(0, |cursor| self.convert(handle, cursor.verifies, cursor.may_grow))
     }
 
     /// Gives an entry the form that a write would give it now. Returns the plain bytes that this has processed.
