@@ -64,6 +64,8 @@ impl Rebase {
     /// Translates a position from the old floor to the old head. Offsets beyond the new ring become its end.
     pub(crate) fn renumber(&self, position: u64) -> u64 {
         let younger_lap = self.old.head.saturating_sub(1) / self.old.ring_bytes * self.old.ring_bytes;
+        // The old positions span at most two laps of the ring. They keep their offsets in the file, and become the
+        // first and the second lap of the new ring.
         match position.checked_sub(younger_lap) {
             Some(offset) => self.ring_bytes + offset.min(self.ring_bytes),
             None => (position % self.old.ring_bytes).min(self.ring_bytes),

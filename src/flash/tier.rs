@@ -351,7 +351,7 @@ impl Flash {
         self.memory_bytes
     }
 
-    /// The counters and the health.
+    /// The counters of reads and writes, the rest of the daily budget, and the present trouble of the disk, if any.
     pub fn stats(&self) -> FlashStats {
         let mut state = self.shared.state.lock();
         state.budget.refill(self.shared.disk.clock.mono_ns());

@@ -31,7 +31,7 @@ use larder_store::keyspace::Keyspace;
 const ALLOWANCE_DIVISOR: u64 = 32;
 /// and by this constant.
 const ALLOWANCE_BYTES: u64 = 4 << 20;
-/// The same two allowances after a rebalance.
+/// After a rebalance, resident memory may exceed `maxmemory` by this part of it and these bytes before the reserve grows.
 const REBALANCE_DIVISOR: u64 = 8;
 const REBALANCE_BYTES: u64 = 16 << 20;
 /// A node with replicas keeps this much free for the next rebalance, but at most this part of `maxmemory`. Its new slots

@@ -59,7 +59,7 @@ impl Report {
     }
 }
 
-/// The compression of a node, and the room for its snapshot.
+/// A node's statistics of compression, and the disk space for its next snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Storage {
     pub compression: CompressionEffect,

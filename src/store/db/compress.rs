@@ -142,7 +142,8 @@ impl Db {
             self.evict_unreadable(found.handle);
             return Ok(None);
         };
-        // The mark keeps the sweep away. OBJECT ENCODING reports `raw` for a string of this length anyway.
+        // The entry gets the flag `raw`, so that the sweep does not compress it again. Clients see no change, because
+        // OBJECT ENCODING reports `raw` for a string of this length anyway.
         self.convert_to_plain(found.handle, &plain, plain.len() >= PLAIN_BYTES_MIN)?;
         Ok(self.peek(key))
     }
