@@ -1,13 +1,21 @@
-//! Snapshots, exports and DUMP payloads of compressed values are plain, and fit into a server of about the same size again.
+//! Snapshots, exports and DUMP payloads of compressed values are plain, and fit into a server again. Its own snapshots have
+//! its dictionary.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::time::Duration;
 
 use crate::data::{larder, start_loaded, wait_for_info};
 use crate::snapshots::directory;
 use crate::support::compression::NEVER;
-use crate::support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, wait_until_compressed};
+use crate::support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed};
 use crate::support::frame::Frame;
 use crate::support::server::Server;
+use larder::persistence::save::SLOTS_FIELD;
+use larder::store::compression::snapshot::DICTIONARY_FIELD;
 
-/// The limit of the server that gets the keys. It trains its own dictionary, which may be a few percent worse by chance.
+/// The limit of the target of an import. It trains its own dictionary, which may be a few percent worse by chance.
 const ROOMIER: &[&str] = &["--maxmemory", "9mb"];
 
 /// A server that has begun to evict compressed orders.
@@ -39,7 +47,48 @@ fn a_full_server_keeps_its_keys_over_a_restart() {
     let (_dir, dir) = directory();
     let mut full = FullServer::start(&["--dir", &dir]);
     assert!(full.server.terminate().success(), "{}", full.server.output());
-    full.assert_kept_by(&start_loaded(&[SMALL_SERVER, ROOMIER, &["--dir", &dir]].concat()));
+    let restarted = start_loaded(&[SMALL_SERVER, &["--dir", &dir]].concat());
+    full.assert_kept_by(&restarted);
+    assert_eq!(count(&mut restarted.connect(), "compression_trainings"), 0, "{}", restarted.output());
+}
+
+fn has_field(snapshot: &[u8], name: &str) -> bool {
+    snapshot.windows(name.len()).any(|bytes| bytes == name.as_bytes())
+}
+
+/// The snapshot that a replica gets, up to its last field.
+fn replicated_snapshot(server: &Server) -> Vec<u8> {
+    let mut stream = TcpStream::connect(server.address()).expect("a connection");
+    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+    stream.write_all(b"REPLCONF capa eof\r\n").expect("a request");
+    let mut reader = BufReader::new(&stream);
+    // The server may refuse a snapshot while a reply is unsent.
+    reader.read_line(&mut String::new()).expect("a reply");
+    (&stream).write_all(b"PSYNC ? -1\r\n").expect("a request");
+    let mut snapshot = Vec::new();
+    let last_letter = *SLOTS_FIELD.as_bytes().last().expect("a name");
+    while !snapshot.ends_with(SLOTS_FIELD.as_bytes()) {
+        assert!(
+            reader.read_until(last_letter, &mut snapshot).expect("more bytes") > 0,
+            "the snapshot ends early"
+        );
+    }
+    snapshot
+}
+
+#[test]
+fn only_the_next_process_gets_the_dictionary_and_only_until_a_flush() {
+    let (_dir, dir) = directory();
+    let server = start_loaded(&["--dir", &dir, "--save", "", "--compression", "yes"]);
+    let mut client = server.connect();
+    Kind::Order.write(&mut client, 0..FEW);
+    wait_until_compressed(&mut client, FEW);
+    let is_saved = || has_field(&fs::read(format!("{dir}/dump.rdb")).expect("a file"), DICTIONARY_FIELD);
+    client.check("SAVE", "OK");
+    assert!(is_saved());
+    assert!(!has_field(&replicated_snapshot(&server), DICTIONARY_FIELD));
+    client.check_all("FLUSHALL => OK\nSAVE => OK");
+    assert!(!is_saved());
 }
 
 #[test]
@@ -66,6 +115,8 @@ fn servers_without_compression_read_snapshots_and_payloads() {
     let Frame::Bulk(payload) = client.cmd(&["DUMP", &Kind::Order.key(0)]) else { panic!("no payload") };
 
     let plain = Server::start(&[&NEVER[..], &["--dir", &dir]].concat());
+    wait_for_info(&mut plain.connect(), "loading", "0");
+    assert_eq!(count(&mut plain.connect(), "compressed_values"), 0);
     for reader in [Some(plain), Server::start_redis(&["--dir", &dir])].into_iter().flatten() {
         let mut client = reader.connect();
         wait_for_info(&mut client, "loading", "0");

@@ -73,6 +73,27 @@ fn noeviction_refuses_no_write_that_fits_compressed() {
 }
 
 #[test]
+fn pinned_keys_are_refused_only_if_they_do_not_fit_compressed() {
+    const ELEMENT_BYTES: usize = 50_000;
+    let server = Server::start(&[SMALL_SERVER, &["--prefix-rule", "order: EVICT no"]].concat());
+    let mut client = server.connect();
+    let keys = SMALL_LIMIT_BYTES / Kind::Order.value(0).len();
+    // The share of the pinned keys ends where the first training begins.
+    client.send_raw(&Kind::Order.requests(0..keys));
+    for _ in 0..keys {
+        client.expect("OK");
+    }
+    assert_eq!(Kind::Order.verify(&mut client, 0..keys), keys);
+
+    // Lists do not shrink.
+    let element = "e".repeat(ELEMENT_BYTES);
+    let pushes = SMALL_LIMIT_BYTES * 5 / 8 / ELEMENT_BYTES;
+    let mut replies = (0..pushes).map(|_| client.cmd(&["RPUSH", "order:queue", &element]));
+    let refusal = replies.find(|reply| reply.is_error()).expect("the share is used up").to_string();
+    assert!(refusal.contains("EVICT no"), "{refusal}");
+}
+
+#[test]
 fn the_ratio_recovers_within_two_fillings_of_other_values() {
     /// Pages between two measurements.
     const STEP: usize = 2_000;

@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::io::Cursor;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use zstd_safe::{CCtx, CDict, DCtx, DDict};
 
@@ -39,8 +39,6 @@ pub(super) struct Meter {
     pub(super) dictionary_bytes: AtomicU64,
     pub(super) cpu_ns: AtomicU64,
     pub(super) unreadable_values: AtomicU64,
-    /// Whether new dictionaries keep their content.
-    pub(super) keeps_contents: AtomicBool,
 }
 
 impl Meter {
@@ -82,15 +80,17 @@ impl Drop for Charge {
 pub(crate) struct Dictionary {
     /// No other dictionary of the keyspace has this number as long as this one exists.
     pub(crate) number: u8,
-    /// With a flash tier, whose records need the dictionary also after a restart.
-    pub(crate) content: Option<Box<[u8]>>,
+    /// For snapshots. Zstandard does not return its own copy.
+    pub(super) content: Box<[u8]>,
     tables: DDict<'static>,
     charge: Charge,
 }
 
-/// A dictionary with the tables that compression needs. These take six times as much memory.
+/// A dictionary with the tables that compression needs. These take several times as much memory.
 pub(crate) struct Encoder {
     pub(crate) dictionary: Arc<Dictionary>,
+    /// The memory of the threads' contexts, which counts as that of the encoder.
+    pub(super) context_bytes: usize,
     tables: CDict<'static>,
     charge: Charge,
 }
@@ -168,15 +168,14 @@ fn block_header(content_bytes: usize, plain_bytes: usize) -> [u8; BLOCK_HEADER_B
 }
 
 impl Encoder {
-    /// Loads a dictionary. `extra_bytes` count as its memory, too. `None` if it is invalid, or memory is lacking.
-    pub(super) fn new(content: &[u8], number: u8, meter: &Arc<Meter>, extra_bytes: usize) -> Option<Self> {
+    /// Loads a dictionary. `None` if it is invalid, or memory is lacking.
+    pub(super) fn new(content: &[u8], number: u8, meter: &Arc<Meter>, context_bytes: usize) -> Option<Self> {
         let tables = DDict::try_create(content)?;
-        let kept: Option<Box<[u8]>> = meter.keeps_contents.load(Ordering::Relaxed).then(|| content.into());
-        let charge = Charge::new(meter, tables.sizeof() + kept.as_deref().map_or(0, <[u8]>::len));
-        let dictionary = Arc::new(Dictionary { number, content: kept, tables, charge });
+        let charge = Charge::new(meter, tables.sizeof() + content.len());
+        let dictionary = Arc::new(Dictionary { number, content: content.into(), tables, charge });
         let tables = CDict::try_create(content, LEVEL)?;
-        let charge = Charge::new(meter, tables.sizeof() + extra_bytes);
-        Some(Self { dictionary, tables, charge })
+        let charge = Charge::new(meter, tables.sizeof() + context_bytes);
+        Some(Self { dictionary, context_bytes, tables, charge })
     }
 
     /// Memory in bytes, with that of the dictionary.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::info;
 
-use super::codec::{self, Dictionary, Encoder};
+use super::codec::{self, Encoder};
 use super::frames::Totals;
 use super::sample::{Sample, training_bytes};
 use super::schedule::{Outcome, Written};
@@ -30,8 +30,8 @@ const GAIN_MIN: f64 = 0.05;
 const LARGE_GAIN: f64 = 0.25;
 /// A cache has stopped to evict when this part of its limit is free.
 const FREE_SHARE: i64 = 8;
-/// While a sweep takes the place of eviction, the memory may exceed the limit by this part of it.
-const SWEEP_EXCESS_SHARE: i64 = 32;
+/// During a training or a sweep, the memory may exceed the limit by this part of it, and pinned keys their share.
+pub(crate) const SWEEP_EXCESS_SHARE: i64 = 32;
 /// A sweep expands the strings with `COMPRESS no` up to twice that excess, so that eviction keeps up with it.
 const EXPANSION_EXCESS_SHARE: i64 = SWEEP_EXCESS_SHARE / 2;
 /// Longest wait of a training for a shard.
@@ -57,6 +57,9 @@ struct TrainerGuard(Arc<Keyspace>);
 
 impl Drop for TrainerGuard {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.compression.state.lock().abandon_training(&"the thread has panicked");
+        }
         self.0.compression.has_trainer.store(false, Ordering::Release);
     }
 }
@@ -98,13 +101,20 @@ impl Keyspace {
         let mut state = compression.state.lock();
         state.now_ms = now_ms;
         let is_test = state.mode == Mode::Always;
-        let is_due = self.may_train(&state) && state.schedule.is_due(self.counted_bytes(), now_ms);
         drop(state);
         if is_test {
             self.change_test_dictionary();
-        } else if is_due || self.needs_training(0) {
+        } else if !self.awaits_scheduled_training() && self.needs_training(0) {
             self.start_training();
         }
+    }
+
+    /// Whether the schedule has a training now, which has not ended yet. This starts it. The caller must hold no lock.
+    pub fn awaits_scheduled_training(self: &Arc<Self>) -> bool {
+        let state = self.compression.state.lock();
+        let is_due = self.may_train(&state) && state.schedule.is_due(self.counted_bytes(), state.now_ms);
+        drop(state);
+        is_due && self.start_training()
     }
 
     /// Whether a write of `wanted_bytes` must be retried later, because it would evict keys that a new dictionary
@@ -152,8 +162,15 @@ impl Keyspace {
 
     /// Whether the mode allows a training with the present amount of data.
     fn may_train(&self, state: &SharedState) -> bool {
-        let used_bytes = self.counted_bytes();
-        let is_half_full = self.limit_bytes() != 0 && used_bytes >= self.limit_bytes() / 2;
+        self.may_train_with(state, self.counted_bytes())
+    }
+
+    /// Whether the mode allows a training with this amount of data.
+    pub(super) fn may_train_with(&self, state: &SharedState, used_bytes: u64) -> bool {
+        let limit_bytes = self.limit_bytes();
+        // Writes of pinned keys fail just before these fill half of the limit, so they count a little more.
+        let pinned_bytes = self.pinned_bytes() + limit_bytes / SWEEP_EXCESS_SHARE.cast_unsigned();
+        let is_half_full = limit_bytes != 0 && used_bytes.max(pinned_bytes) >= limit_bytes / 2;
         match state.mode {
             Mode::No | Mode::Always => false,
             _ if state.is_tainted => true,
@@ -178,9 +195,7 @@ impl Keyspace {
             }
         });
         if let Err(error) = &spawned {
-            let state = &mut *self.compression.state.lock();
-            state.count_failure(error);
-            state.schedule.finish(Outcome::Rejected, state.now_ms);
+            self.compression.state.lock().abandon_training(error);
         }
         spawned.is_ok()
     }
@@ -219,8 +234,10 @@ impl Keyspace {
                     outcome = Outcome::TooFewStrings;
                 }
                 if (shrinks && trained.saved_bytes > added_bytes || state.is_tainted)
-                    && compression.adopt(&mut state, &trained.content, trained.context_bytes)
+                    && let Some(encoder) =
+                        compression.load(&mut state, &trained.content, trained.context_bytes)
                 {
+                    self.adopt(&mut state, encoder);
                     outcome = Outcome::Adopted;
                     if trained.gain >= LARGE_GAIN {
                         compression.is_evicting.store(false, Ordering::Relaxed);
@@ -231,28 +248,38 @@ impl Keyspace {
             Err(reason) => state.count_failure(reason),
         }
         // All strings may have become exempt. The sweep then needs a dictionary with nothing of them.
-        if state.is_tainted && !compression.adopt(&mut state, &[], 0) {
-            compression.reset(&mut state);
+        if state.is_tainted {
+            match compression.load(&mut state, &[], 0) {
+                Some(encoder) => self.adopt(&mut state, encoder),
+                None => compression.reset(&mut state),
+            }
         }
         if !state.setting.is_watching {
             compression.change_setting(&mut state, true, None);
         }
-        // Writers wait as long as the schedule needs a training, so the sweep must have begun before it changes.
-        drop(state);
-        self.visit_shards_within(SAMPLE_LOCK_WAIT);
-        self.publish_dictionary_bytes();
-        let mut state = compression.state.lock();
-        if state.epoch == epoch {
-            let now_ms = state.now_ms;
-            state.schedule.finish(outcome, now_ms);
-            if outcome == Outcome::TooFewStrings {
-                state.schedule.retry_after_growth(sampled_bytes);
-            }
+        let now_ms = state.now_ms;
+        state.schedule.finish(outcome, now_ms);
+        if outcome == Outcome::TooFewStrings {
+            state.schedule.retry_after_growth(sampled_bytes);
         }
         drop(state);
+        self.visit_all_shards();
         if let Ok(Some(trained)) = trained {
             log_result(&trained, is_first, outcome == Outcome::Adopted, seed == 0);
         }
+    }
+
+    /// Makes a dictionary the current one. The sweep begins at once, so that no writer evicts before a busy shard has it.
+    pub(super) fn adopt(&self, state: &mut SharedState, encoder: Encoder) {
+        state.is_tainted = false;
+        self.compression.change_setting(state, true, Some(Arc::new(encoder)));
+        self.compression.sweeping.add(self.all_shards());
+        self.publish_dictionary_bytes();
+    }
+
+    /// The threads whose contexts count as used memory.
+    pub(super) fn context_count(&self) -> usize {
+        self.shard_map().hash_shards().div_ceil(SHARDS_PER_CONTEXT)
     }
 
     /// Trains on a sample, and tests the result against the `present` dictionary. `None` if there are too few strings.
@@ -267,8 +294,7 @@ impl Keyspace {
             Encoder::new(&content, 0, &Arc::default(), 0).ok_or("the dictionary cannot be loaded")?;
         let gain = sample.gain(present, &encoder);
         // This thread has just compressed a sample, so its contexts are about as large as those of a worker.
-        let context_bytes =
-            codec::context_bytes() * self.shard_map().hash_shards().div_ceil(SHARDS_PER_CONTEXT);
+        let context_bytes = codec::context_bytes() * self.context_count();
         let bytes = encoder.bytes() + context_bytes as u64;
         Ok(Some(Trained { content, gain, saved_bytes: gain * sample.string_bytes(), context_bytes, bytes }))
     }
@@ -284,24 +310,6 @@ impl Keyspace {
         Some(Estimate { used_bytes, saved_bytes: saved_bytes.saturating_sub(trained.bytes) })
     }
 
-    /// Loads a dictionary that records of the flash tier need after a restart; `None` if all numbers are in use. The caller
-    /// must hold no lock.
-    pub(crate) fn restore_dictionary(&self, content: &[u8], was_current: bool) -> Option<Arc<Dictionary>> {
-        let compression = &self.compression;
-        let mut state = compression.state.lock();
-        let number = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0)?;
-        let encoder = Encoder::new(content, number as u8, &compression.meter, 0)?;
-        let dictionary = Arc::clone(&encoder.dictionary);
-        state.dictionaries[number] = Arc::downgrade(&dictionary);
-        // Otherwise each restart would use up a number. But it may have pieces of keys with a new `COMPRESS no`.
-        if was_current && matches!(state.mode, Mode::Auto | Mode::Yes) && state.rules.is_empty() {
-            compression.change_setting(&mut state, true, Some(Arc::new(encoder)));
-            drop(state);
-            self.visit_all_shards();
-        }
-        Some(dictionary)
-    }
-
     /// Makes a dictionary of some strings as they are, which takes no time.
     pub(crate) fn change_test_dictionary(&self) {
         let seed = self.compression.version.load(Ordering::Relaxed);
@@ -309,18 +317,21 @@ impl Keyspace {
         let strings = sample.training.bytes();
         // The first bytes differ from the magic number of a trained dictionary.
         let content = [&[0; 8], &strings[..strings.len().min(TEST_DICTIONARY_BYTES)]].concat();
-        self.compression.adopt(&mut self.compression.state.lock(), &content, 0);
+        let mut state = self.compression.state.lock();
+        // The mode may have changed since the tick, and no other one may have a dictionary with whole strings.
+        if state.mode == Mode::Always
+            && let Some(encoder) = self.compression.load(&mut state, &content, 0)
+        {
+            self.adopt(&mut state, encoder);
+        }
+        drop(state);
         self.visit_all_shards();
     }
 
     /// Brings all shards up to date, except those that a long command holds. These follow with their next maintenance.
-    fn visit_all_shards(&self) {
-        self.visit_shards_within(BACKGROUND_LOCK_WAIT);
-    }
-
-    fn visit_shards_within(&self, wait: Duration) {
+    pub(super) fn visit_all_shards(&self) {
         for number in 0..self.shards() {
-            if let Some(mut shard) = self.try_lock_for(number, wait) {
+            if let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) {
                 self.update_shard(number, &mut shard);
             }
         }
@@ -400,8 +411,8 @@ impl Keyspace {
                 return false;
             }
             let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
-                // The sweep of a busy shard will free the memory a little later.
-                return !busy.is_empty();
+                // A training, or the sweep of a busy shard, will free the memory a little later.
+                return self.compression.spares_keys();
             };
             let Some(mut shard) = lock(number) else {
                 busy.insert(number);

@@ -44,7 +44,7 @@ impl Head {
 
     /// Returns the head of a payload, and the rest.
     #[inline]
-    fn decode(payload: &[u8]) -> (Self, &[u8]) {
+    pub(crate) fn decode(payload: &[u8]) -> (Self, &[u8]) {
         let (&[low, middle, high], rest) = payload.split_first_chunk().expect("a payload has a head");
         let bits = u32::from_le_bytes([low, middle, high, 0]);
         let head = Self {

@@ -5,7 +5,7 @@
 //!
 //! One dictionary is current. When it is replaced, a *sweep* converts the older strings, and each old dictionary is
 //! freed with its last frame. The sweep goes before eviction, and a cache that becomes full waits for a needed training.
-//! So all that fitted into one node also fits into another, or into the same one after a restart.
+//! So all that fitted into one node also fits into another, if its dictionary is as good. A restart keeps the dictionary.
 //!
 //! ```text
 //! codec       dictionaries, and the calls of Zstandard
@@ -15,6 +15,7 @@
 //! status      the modes, and the statistics
 //! shared      the mode and the current dictionary of a keyspace
 //! control     trains in a thread, brings new dictionaries to the shards, and sweeps in place of eviction
+//! snapshot    carries dictionaries over a restart
 //! frames      the format of a compressed entry, and the frames of one database
 //! compressor  decides for each write of one database whether to compress it
 //! sweep       converts the older strings of a database
@@ -22,11 +23,12 @@
 
 pub(crate) mod codec;
 pub(crate) mod compressor;
-mod control;
+pub(crate) mod control;
 pub(crate) mod frames;
 mod sample;
 mod schedule;
 pub(crate) mod shared;
+pub mod snapshot;
 mod status;
 pub(crate) mod sweep;
 #[cfg(test)]

@@ -26,6 +26,9 @@ const DRAWS_PER_STEP: usize = 16;
 const BYTES_PER_STEP: usize = 16 * 1024;
 /// Steps after which the sample ends, because the store has few strings.
 const STEPS_MAX: usize = 4096;
+/// Waits for a lock that one sample repeats. On a busy machine the holder may only lack a CPU, and a sample that ends for
+/// that reason leaves a full cache with a poor dictionary, or with none.
+const REPEATED_WAITS_MAX: usize = 10;
 
 /// Strings of different keys, which were drawn at random.
 #[derive(Debug, Default)]
@@ -60,11 +63,19 @@ pub(super) fn training_bytes(limit_bytes: u64) -> usize {
 
 impl Sample {
     /// Draws about `training_bytes` to train on, and a quarter of that to test. Skips shards that stay locked for
-    /// `wait`. The caller must hold no lock.
+    /// several times `wait`. The caller must hold no lock.
     pub(super) fn draw(keyspace: &Keyspace, training_bytes: usize, wait: Duration, rng: &mut Rng) -> Self {
+        let mut repeated_waits = 0;
+        let mut lock = |shard: usize| loop {
+            let guard = keyspace.try_lock_for(shard, wait);
+            if guard.is_some() || repeated_waits == REPEATED_WAITS_MAX {
+                return guard;
+            }
+            repeated_waits += 1;
+        };
         let mut parts = Vec::new();
         for shard in 0..keyspace.shards() {
-            let Some(guard) = keyspace.try_lock_for(shard, wait) else { continue };
+            let Some(guard) = lock(shard) else { continue };
             for (number, db) in guard.dbs() {
                 parts.push(Part { shard, db: number, entries: db.table.index.entries() as u64 });
             }
@@ -79,7 +90,7 @@ impl Sample {
                 break;
             }
             let at = rng.weighted_index(parts.iter().map(|part| part.entries));
-            let Some(guard) = keyspace.try_lock_for(parts[at].shard, wait) else {
+            let Some(guard) = lock(parts[at].shard) else {
                 parts.swap_remove(at);
                 continue;
             };

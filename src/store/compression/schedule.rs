@@ -11,7 +11,7 @@ const WINDOWS: u64 = 8;
 const DRIFT_FACTOR: f64 = 1.125;
 /// Least time before a training that has no particular reason.
 const ROUTINE_PAUSE_MS: u64 = 60_000;
-/// Least time before any training. It doubles with each drift that brings no better dictionary, up to the routine pause.
+/// Least time before a training for other values. It doubles with each drift that brings no better dictionary, up to the routine pause.
 const PAUSE_MIN_MS: u64 = 250;
 
 /// Sums over the written strings that may be compressed.
@@ -108,13 +108,21 @@ impl Schedule {
     pub(super) fn is_needed(&self, used_bytes: u64) -> bool {
         self.trained_ms.is_none()
             || self.has_drifted
-            || self.retry_bytes.is_some_and(|bytes| used_bytes > bytes)
+            || self.has_grown(used_bytes)
             || self.has_follow_up && self.written.stored_bytes > used_bytes / 2
+    }
+
+    fn has_grown(&self, used_bytes: u64) -> bool {
+        self.retry_bytes.is_some_and(|bytes| used_bytes > bytes)
     }
 
     /// Whether a training should begin in the background.
     pub(super) fn is_due(&self, used_bytes: u64, now_ms: u64) -> bool {
         let Some(trained_ms) = self.trained_ms else { return true };
+        // This needs no pause, because the memory can grow by a window only a few dozen times.
+        if self.has_grown(used_bytes) {
+            return true;
+        }
         let passed_ms = now_ms.abs_diff(trained_ms);
         if passed_ms >= ROUTINE_PAUSE_MS {
             return self.is_needed(used_bytes) || self.written.stored_bytes > used_bytes;
@@ -126,6 +134,11 @@ impl Schedule {
     /// count for nothing else, and no more may follow.
     pub(super) fn retry_after_growth(&mut self, used_bytes: u64) {
         self.retry_bytes = Some(used_bytes + used_bytes / WINDOWS);
+    }
+
+    /// Begins with the dictionary of an earlier process, so that only later changes of the values cause a training.
+    pub(super) fn resume(&mut self, now_ms: u64) {
+        *self = Self { trained_ms: Some(now_ms), ..Self::default() };
     }
 
     /// Notes the end of a training that began at about `now_ms`.

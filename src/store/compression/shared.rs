@@ -11,11 +11,11 @@ use tracing::warn;
 use super::codec::{Dictionary, Encoder, Meter};
 use super::compressor::Setting;
 use super::frames::{DICTIONARIES_MAX, Totals};
-use super::schedule::Schedule;
+use super::schedule::{Outcome, Schedule};
 use super::status::Mode;
 use crate::shard_set::AtomicShardSet;
+use larder_base::crc64::continue_crc64;
 use larder_base::lock::Mutex;
-use larder_base::rules::definition::RuleScope;
 use larder_base::rules::lookup::RuleSet;
 
 /// The compression of a keyspace; see the module.
@@ -23,7 +23,7 @@ use larder_base::rules::lookup::RuleSet;
 pub(crate) struct Compression {
     /// That of the state's setting.
     pub(super) version: AtomicU64,
-    /// The shards whose sweep has work. A shard enters and leaves only under its lock.
+    /// The shards whose sweep has work. All enter with a new dictionary, and each leaves only under its lock.
     pub(super) sweeping: AtomicShardSet,
     /// Whether the cache has become full, and has not had much free memory since. Writers then wait for no training
     /// and no sweep.
@@ -49,8 +49,8 @@ pub(super) struct SharedState {
     pub(super) epoch: u64,
     /// The current dictionary may have such values, so the next one replaces it whatever its gain.
     pub(super) is_tainted: bool,
-    /// The scopes of all rules and whether they have `COMPRESS no`; empty if none has.
-    pub(super) rules: Vec<(RuleScope, bool)>,
+    /// Changes with the keys that have `COMPRESS no`; 0 without such a rule.
+    pub(super) rules_checksum: u64,
     /// The frames of all shards.
     pub(super) totals: Totals,
     pub(super) trainings: u64,
@@ -64,6 +64,12 @@ impl SharedState {
         self.failed_trainings += 1;
         let effect = if self.setting.encoder.is_some() { "keep their dictionary" } else { "stay plain" };
         warn!("cannot train a dictionary for compression: {reason}; values {effect} until a later attempt");
+    }
+
+    /// Ends a training that cannot run to its end, so that writers do not wait for it.
+    pub(super) fn abandon_training(&mut self, reason: &dyn std::fmt::Display) {
+        self.count_failure(reason);
+        self.schedule.finish(Outcome::Rejected, self.now_ms);
     }
 }
 
@@ -81,21 +87,23 @@ impl Compression {
         self.published_bytes.load(Ordering::Relaxed)
     }
 
-    /// Makes all later dictionaries keep their content.
-    pub(crate) fn keep_contents(&self) {
-        self.meter.keeps_contents.store(true, Ordering::Relaxed);
-    }
-
     /// Whether a sweep has work.
     #[inline]
     pub(crate) fn is_sweeping(&self) -> bool {
         !self.sweeping.load().is_empty()
     }
 
-    /// Whether writes must sweep in place of an eviction.
+    /// Whether a training or a sweep is under way, which may free memory soon.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        // The sweep begins before the training ends, so this order misses neither.
+        self.has_trainer.load(Ordering::Acquire) || self.turn.is_locked() || self.is_sweeping()
+    }
+
+    /// Whether writes must sweep, or exceed the limit a little, in place of an eviction.
     #[inline]
     pub(crate) fn spares_keys(&self) -> bool {
-        !self.is_evicting.load(Ordering::Relaxed) && self.is_sweeping()
+        !self.is_evicting.load(Ordering::Relaxed) && self.has_work()
     }
 
     /// Changes when a dictionary comes or goes, and again at the end of its sweep. The sizes of entries change in between.
@@ -124,29 +132,33 @@ impl Compression {
         }
     }
 
-    /// Makes a dictionary the current one. Returns false if it cannot be loaded, or if all numbers are in use.
-    pub(super) fn adopt(&self, state: &mut SharedState, content: &[u8], context_bytes: usize) -> bool {
-        let free = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0);
-        let Some(number) = free else { return false };
-        let Some(encoder) = Encoder::new(content, number as u8, &self.meter, context_bytes) else {
-            return false;
-        };
+    /// Gives a dictionary a free number. `None` if it cannot be loaded, or if all numbers are in use.
+    pub(super) fn load(
+        &self,
+        state: &mut SharedState,
+        content: &[u8],
+        context_bytes: usize,
+    ) -> Option<Encoder> {
+        let number = state.dictionaries.iter().position(|dictionary| dictionary.strong_count() == 0)?;
+        let encoder = Encoder::new(content, number as u8, &self.meter, context_bytes)?;
         state.dictionaries[number] = Arc::downgrade(&encoder.dictionary);
-        state.is_tainted = false;
-        self.change_setting(state, true, Some(Arc::new(encoder)));
-        true
+        Some(encoder)
     }
 
     /// Follows a change of the rules, which the databases have already. Keys with a new `COMPRESS no` may be in the dictionary.
     pub(crate) fn follow_rules(&self, rules: &RuleSet) {
-        let mut scopes: Vec<_> =
-            rules.all().iter().map(|rule| (rule.scope.clone(), rule.options.is_plain)).collect();
-        // Only a rule below one with `COMPRESS no` takes keys away from it.
-        let exempt: Vec<_> = scopes.iter().filter(|(_, is_plain)| *is_plain).cloned().collect();
-        scopes.retain(|(scope, _)| exempt.iter().any(|(outer, _)| scope.prefix.starts_with(&outer.prefix)));
+        let exempt: Vec<_> = rules.all().iter().filter(|rule| rule.options.is_plain).collect();
+        let mut checksum = 0;
+        for rule in rules.all() {
+            // Only a rule below one with `COMPRESS no` takes keys away from it.
+            if exempt.iter().any(|outer| rule.scope.prefix.starts_with(&outer.scope.prefix)) {
+                let line = format!("{} {}\n", rule.scope, rule.options.is_plain);
+                checksum = continue_crc64(checksum, line.as_bytes());
+            }
+        }
         let mut state = self.state.lock();
-        if state.rules != scopes {
-            state.rules = scopes;
+        if state.rules_checksum != checksum {
+            state.rules_checksum = checksum;
             state.epoch += 1;
             state.is_tainted = state.setting.encoder.is_some();
             state.schedule = Schedule::default();

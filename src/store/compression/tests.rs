@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::codec::{Encoder, PLAIN_BYTES_MAX};
 use super::sample::{Sample, TRAINING_BYTES};
-use super::training::train;
+use super::training::{DICTIONARY_BYTES, train};
 use super::{Mode, State};
 use crate::db::ExpiryUpdate;
 use crate::eviction::policy::Policy;
@@ -182,6 +182,73 @@ fn a_new_rule_expands_its_keys_and_replaces_the_dictionary() {
 }
 
 #[test]
+fn a_write_that_cannot_wait_evicts_nothing_during_a_training() {
+    let keyspace = cache(Policy::AllkeysLru);
+    let _turn = keyspace.compression.turn.lock();
+    for number in (0..20_000).take_while(|_| keyspace.excess_bytes() < LIMIT_BYTES.cast_signed() / 64) {
+        keyspace.evict_for(0, 0).expect("there is room");
+        set(&keyspace, format!("s:{number}").as_bytes(), &session(number), ExpiryUpdate::Clear, START_MS);
+    }
+    assert!(keyspace.is_over_limit());
+    assert_eq!(keyspace.removals().evicted, 0);
+}
+
+#[test]
+fn a_saved_dictionary_is_adopted_only_if_the_mode_and_the_rules_allow_it() {
+    const RULE: &str = "secret: COMPRESS no";
+    const OTHER_RULE: &str = "s: COMPRESS no";
+    let saved = cache(Policy::AllkeysLru);
+    set_rules(&saved, RULE);
+    import(&saved, "s:", 15_000, session);
+    maintain(&saved);
+    let fields = saved.dictionary_fields();
+    assert_eq!(fields.len(), 1);
+    for (mode, limit_bytes, rule, is_adopted) in [
+        (Mode::Auto, LIMIT_BYTES, RULE, true),
+        (Mode::Yes, 0, RULE, true),
+        (Mode::No, LIMIT_BYTES, RULE, false),
+        (Mode::Auto, 0, RULE, false),
+        (Mode::Auto, 8 * LIMIT_BYTES, RULE, false),
+        (Mode::Auto, LIMIT_BYTES, OTHER_RULE, false),
+    ] {
+        let keyspace = keyspace(1, Policy::AllkeysLru, 1);
+        keyspace.set_limit_bytes(limit_bytes);
+        keyspace.set_compression(mode);
+        set_rules(&keyspace, rule);
+        assert!(keyspace.restore_dictionary(&fields[0]).is_some());
+        import(&keyspace, "t:", 1, session);
+        assert_eq!(is_compressed(&keyspace, "t:0"), is_adopted, "{mode:?}, {limit_bytes} bytes, {rule}");
+        assert_eq!(get(&keyspace, "t:0"), Some(session(0)));
+    }
+    set_rules(&saved, OTHER_RULE);
+    assert!(saved.dictionary_fields().is_empty(), "the dictionary has pieces of exempt keys");
+}
+
+#[test]
+fn a_damaged_dictionary_changes_no_value() {
+    /// The tables before the content are shorter.
+    const DAMAGED_BYTES: usize = 200;
+    let saved = cache(Policy::AllkeysLru);
+    import(&saved, "s:", 15_000, session);
+    let field = saved.dictionary_fields().remove(0);
+    assert!(saved.restore_dictionary(&field[..10]).is_none());
+    assert!(saved.restore_dictionary(&[&field[..], &[0; DICTIONARY_BYTES]].concat()).is_none());
+    let encoder = saved.compression.state.lock().setting.encoder.clone().expect("there is a dictionary");
+    let plain = session(0);
+    for at in 0..DAMAGED_BYTES {
+        let mut content = encoder.dictionary.content.to_vec();
+        content[at] ^= 1 << (at % 8);
+        if let Some(damaged) = Encoder::new(&content, 0, &Arc::default(), 0)
+            && let Some(block) = damaged.compress(&plain)
+        {
+            let mut out = Vec::new();
+            let is_intact = damaged.dictionary.expand(block.content(), plain.len(), &mut out);
+            assert!(!is_intact || out == plain, "byte {at}");
+        }
+    }
+}
+
+#[test]
 fn a_sweep_is_no_change_and_frees_the_old_dictionaries() {
     let keyspace = keyspace(0, Policy::AllkeysLru, 1);
     let long = |number| [random_bytes(number, 20_000), vec![0; 60_000]].concat();
@@ -197,7 +264,8 @@ fn a_sweep_is_no_change_and_frees_the_old_dictionaries() {
     maintain(&keyspace);
     let stats = keyspace.compression_stats();
     assert_eq!((stats.values, stats.dictionaries), (503, 1));
-    assert!(keyspace.used_bytes() < 400_000 && !is_changed.load(Ordering::Relaxed));
+    assert!(keyspace.used_bytes() - keyspace.compression.bytes() < 400_000);
+    assert!(!is_changed.load(Ordering::Relaxed));
     assert_eq!(get(&keyspace, "long:2"), Some(long(2)));
 }
 

@@ -12,7 +12,7 @@ use zstd_safe::zstd_sys::{self, ZDICT_fastCover_params_t, ZDICT_params_t};
 use super::codec::{Encoder, LEVEL, PLAIN_BYTES_MAX};
 
 /// A quarter of this size loses up to 8 %, and twice the size gains as much.
-const DICTIONARY_BYTES: usize = 64 * 1024;
+pub(super) const DICTIONARY_BYTES: usize = 64 * 1024;
 /// The length of the runs of bytes that training counts.
 const RUN_BYTES: usize = 8;
 /// A run stays in the dictionary if this many values have it.

@@ -6,12 +6,16 @@
 //!
 //! Pinned keys may fill a share of `maxmemory`. The copies of other nodes' keys count, too, so a replica has as much less
 //! room for pinned keys of its own. Only commands check the share: a replica evicts for whatever its primary has accepted.
+//!
+//! Compression treats the share as it treats the limit: a write at the share waits for a training, and then sweeps. Until
+//! both have ended, pinned keys may exceed the share a little.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::state::PinnedTotal;
-use crate::keyspace::Keyspace;
+use crate::compression::control::SWEEP_EXCESS_SHARE;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, slices_for};
 use crate::shard::Shard;
 use larder_base::rules::lookup::RuleSet;
 
@@ -46,15 +50,42 @@ impl Keyspace {
 
     /// Whether pinned keys would exceed their share with `added_bytes` more. Without eviction they have no share.
     #[inline]
+    pub fn fills_pinned_share(&self, added_bytes: usize) -> bool {
+        self.pinned.has_rule.load(Ordering::Relaxed) && self.pinned_excess_bytes(added_bytes as u64) > 0
+    }
+
+    /// As [`Self::fills_pinned_share`], but with the tolerance for compression. Such a write must be refused.
+    #[inline]
     pub fn exceeds_pinned_share(&self, added_bytes: usize) -> bool {
         self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64, 0)
     }
 
     pub(crate) fn exceeds_share(&self, added_bytes: u64, slack_bytes: u64) -> bool {
-        let share_bytes = self.limit_bytes() / 100 * PINNED_PERCENT_MAX + slack_bytes;
-        self.limit_bytes() != 0
-            && self.evicts()
-            && self.pinned_bytes().saturating_add(added_bytes) > share_bytes
+        // The end of a sweep frees memory, so the work is checked before the bytes.
+        let tolerated_bytes = if self.compression.has_work() {
+            self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE
+        } else {
+            0
+        };
+        self.pinned_excess_bytes(added_bytes) > tolerated_bytes.max(slack_bytes.cast_signed())
+    }
+
+    /// Runs a part of the sweep, if there is one, for a write that [fills the share](Self::fills_pinned_share). The caller
+    /// must hold no lock.
+    pub fn sweep_for_pinned(&self, added_bytes: usize) {
+        let excess_bytes = || self.pinned_excess_bytes(added_bytes as u64);
+        let lock = |shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT);
+        self.sweep_for(0, slices_for(added_bytes), added_bytes as i64, &excess_bytes, &lock);
+    }
+
+    /// The bytes of pinned keys above their share, with `added_bytes` more; 0 if they fit or have no share.
+    fn pinned_excess_bytes(&self, added_bytes: u64) -> i64 {
+        if self.limit_bytes() == 0 || !self.evicts() {
+            return 0;
+        }
+        let share_bytes = self.limit_bytes() / 100 * PINNED_PERCENT_MAX;
+        let excess_bytes = self.pinned_bytes().saturating_add(added_bytes).saturating_sub(share_bytes);
+        i64::try_from(excess_bytes).unwrap_or(i64::MAX)
     }
 }
 

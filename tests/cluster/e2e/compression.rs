@@ -48,8 +48,8 @@ fn compare_copies(cluster: &Cluster, written: usize) {
 }
 
 #[test]
-fn full_nodes_keep_their_keys_over_a_crash_and_a_join() {
-    let own = ["--maxmemory", "8mb", "--compression", "auto"];
+fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
+    let own = ["--maxmemory", "8mb", "--compression", "auto", "--dir", "{dir}"];
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &own].concat());
     cluster.wait_ok();
     let written = fill(&cluster);
@@ -63,6 +63,13 @@ fn full_nodes_keep_their_keys_over_a_crash_and_a_join() {
         let kept = steady("the number of keys", || cluster.key_count());
         assert!(kept * 100 >= keys * 99, "{kept} of {keys} keys\n{}", cluster.output());
     };
+
+    cluster.stop_together(&[0, 1, 2]);
+    for node in 0..3 {
+        cluster.run(node, 3);
+    }
+    cluster.wait_ok();
+    assert_kept(&cluster);
 
     let victim = cluster.id(2);
     cluster.kill(2);
