@@ -3,7 +3,7 @@
 //! Without jemalloc as the allocator, numbers are 0 and texts are empty.
 
 use tikv_jemalloc_ctl::stats_print::{Options, stats_print};
-use tikv_jemalloc_ctl::{Access, AsName, arenas, epoch, stats};
+use tikv_jemalloc_ctl::{Access, AsName, arenas, epoch, opt, stats};
 
 use larder_base::os::{OS, OperatingSystem};
 
@@ -94,16 +94,22 @@ pub fn keep_freed_pages_of_thread() -> tikv_jemalloc_ctl::Result<()> {
 
 /// Returns free pages to the operating system (MEMORY PURGE). Fails if an arena rejects the setting.
 pub fn purge() -> tikv_jemalloc_ctl::Result<()> {
-    let count = arenas::narenas::read()?;
-    for arena in 0..count {
-        let name = format!("arena.{arena}.dirty_decay_ms\0");
-        let name = name.name();
-        // A decay time of 0 purges dirty pages immediately; the former value is restored afterwards.
-        let Ok(before_ms) = Access::<isize>::read(name) else { continue };
-        let purged = Access::<isize>::write(name, 0);
-        Access::<isize>::write(name, before_ms).and(purged)?;
-    }
-    Ok(())
+    (0..arenas::narenas::read()?).try_for_each(purge_arena)
+}
+
+/// As [`purge`], only for the arena that large allocations share. Its number follows those of the threads' arenas.
+pub(crate) fn purge_large() -> tikv_jemalloc_ctl::Result<()> {
+    purge_arena(opt::narenas::read()?)
+}
+
+fn purge_arena(arena: u32) -> tikv_jemalloc_ctl::Result<()> {
+    let name = format!("arena.{arena}.dirty_decay_ms\0");
+    let name = name.name();
+    // An arena that does not exist yet has no setting.
+    let Ok(before_ms) = Access::<isize>::read(name) else { return Ok(()) };
+    // A decay time of 0 purges dirty pages immediately; the former value is restored afterwards.
+    let purged = Access::<isize>::write(name, 0);
+    Access::<isize>::write(name, before_ms).and(purged)
 }
 
 #[cfg(test)]

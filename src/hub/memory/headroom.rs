@@ -67,6 +67,8 @@ const RELEASE_DIVISOR: u64 = 16;
 /// Large writes check the resident memory each time they have added this part of `maxmemory`, and at least `ALLOWANCE_BYTES`.
 /// Resident memory may exceed `maxmemory` by as much before they return the freed pages.
 const TURNOVER_DIVISOR: u64 = 8;
+/// The data grows by this much between two purges of the gaps behind large values.
+const PEAK_STEP_BYTES: u64 = 4 << 20;
 
 /// State of the reserve.
 #[derive(Debug)]
@@ -78,6 +80,9 @@ pub struct MemoryHeadroom {
     client_bytes: AtomicU64,
     /// The bytes of large writes since their last check.
     written_bytes: AtomicU64,
+    /// The size of the data at the last purge of gaps.
+    purged_peak_bytes: AtomicU64,
+    /// A purge holds this lock, too. It changes the allocator's settings for a moment, so it must not overlap with an adjustment.
     last: Mutex<LastAdjustment>,
 }
 
@@ -88,6 +93,8 @@ struct LastAdjustment {
     limit_bytes: u64,
     /// Evicted keys since the start.
     evicted: u64,
+    /// Spilled strings since the start.
+    spilled: u64,
     /// Whether resident memory was near enough to the limit that freed pages must return soon.
     is_tight: bool,
     release: PageRelease,
@@ -105,6 +112,7 @@ impl MemoryHeadroom {
             empty_bytes: AtomicU64::new(OS.anonymous_bytes()),
             client_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
+            purged_peak_bytes: AtomicU64::new(0),
             last: Mutex::default(),
         }
     }
@@ -145,10 +153,12 @@ impl MemoryHeadroom {
         // Large values cause evictions while more than that part is free.
         let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
         last.has_replicas |= keyspace.is_rebalanced();
-        if evicted > 0 {
+        let has_spilled = std::mem::replace(&mut last.spilled, removals.spilled) < removals.spilled;
+        let has_made_room = evicted > 0 || has_spilled;
+        if has_made_room {
             keyspace.set_rebalanced(false);
         }
-        let is_full = evicted > 0 || free_bytes < limit_bytes / FULL_DIVISOR;
+        let is_full = has_made_room || free_bytes < limit_bytes / FULL_DIVISOR;
         let next_bytes = if keyspace.is_rebalanced() {
             reserved_bytes_after_rebalance(before_bytes, grown_bytes, limit_bytes)
         } else {
@@ -178,6 +188,7 @@ impl MemoryHeadroom {
 
     /// Counts a large write before it takes its memory. Returns freed pages to the system if the server has too many.
     pub fn before_large_write(&self, keyspace: &Keyspace, bytes: usize) {
+        self.purge_gaps(keyspace.counted_bytes());
         let limit_bytes = keyspace.limit_bytes();
         let step_bytes = (limit_bytes / TURNOVER_DIVISOR).max(ALLOWANCE_BYTES);
         let bytes = bytes as u64;
@@ -185,12 +196,23 @@ impl MemoryHeadroom {
             return;
         }
         self.written_bytes.store(0, Ordering::Relaxed);
-        // A purge changes the allocator's settings for a moment, so it must not overlap with an adjustment.
         if self.grown_bytes() > limit_bytes.saturating_add(step_bytes)
             && let Some(_alone) = self.last.try_lock()
         {
             // After a failure the pages return a little later.
             let _ = allocator::purge();
+        }
+    }
+
+    /// When jemalloc takes new pages for a large value, it keeps the rest of the size class as freed pages, although they
+    /// were never touched. The next values would move into these gaps, with page faults for up to a quarter of the data.
+    /// So the gaps are purged while the data grows to a new peak, when there is little else to reuse.
+    fn purge_gaps(&self, data_bytes: u64) {
+        if data_bytes >= self.purged_peak_bytes.load(Ordering::Relaxed) + PEAK_STEP_BYTES
+            && let Some(_alone) = self.last.try_lock()
+        {
+            self.purged_peak_bytes.store(data_bytes, Ordering::Relaxed);
+            let _ = allocator::purge_large();
         }
     }
 

@@ -88,6 +88,14 @@ class Cache(Server):
     def count_keys(self):
         return int(self.client.call("DBSIZE")[1:])
 
+    def send_writes(self, parts, count):
+        """Sends `count` encoded writes. Fails unless each succeeds."""
+        for part in parts:
+            self.client.socket.sendall(part)
+        replies = self.client.reader.read(count * len(b"+OK\r\n"))
+        if replies != b"+OK\r\n" * count:
+            raise SystemExit("The server refused a write: " + str(replies.replace(b"+OK\r\n", b"")[:200]))
+
     def plain_multiple(self):
         """The memory that Larder's data would take without compression, as a multiple of the used memory."""
         time.sleep(STATISTICS_DELAY_S)
@@ -106,12 +114,8 @@ class Filling:
     def step(self, cache):
         """Writes some batches. Returns the number of their keys, which is 0 at the end of the corpus."""
         step = list(itertools.islice(self.unwritten, STEP_BATCHES))
-        for mark, batch in step:
-            cache.client.socket.sendall(mark.join(batch.set_parts))
         count = sum(len(batch.tails) for _, batch in step)
-        replies = cache.client.reader.read(count * len(b"+OK\r\n"))
-        if replies != b"+OK\r\n" * count:
-            raise SystemExit("The server refused a write: " + str(replies.replace(b"+OK\r\n", b"")[:200]))
+        cache.send_writes([mark.join(batch.set_parts) for mark, batch in step], count)
         self.written += step
         return count
 
