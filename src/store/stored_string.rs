@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use crate::compression::frames::{Frame, Frames};
 use crate::entry::{self, EntryKind};
-use crate::flash::stub::{Cold, Stubs, as_stub};
+use crate::flash::cold::Cold;
+use crate::flash::stub::{Stubs, is_stub_payload};
 use crate::memory::object::ObjectTable;
 use crate::value::Value;
 
@@ -33,9 +34,9 @@ impl<'a> StoredString<'a> {
     ) -> Option<Self> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
-            EntryKind::Compressed => Some(match as_stub(entry::payload(cell)) {
-                Some(payload) => Self::Cold(Cold { payload, stubs }),
-                None => Self::Compressed(frames.get(entry::payload(cell), objects)),
+            EntryKind::Compressed => Some(match entry::payload(cell) {
+                payload if is_stub_payload(payload) => Self::Cold(Cold { payload, stubs, objects }),
+                payload => Self::Compressed(frames.get(payload, objects)),
             }),
             EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
                 Value::Str(bytes) => Some(Self::Shared(bytes)),

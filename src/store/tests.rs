@@ -1,13 +1,16 @@
 //! Model test: random operations on a shard are compared with a hash map.
 //!
 //! Each run depends only on its seed, which the panicking thread's name contains. `Db::validate` runs every few
-//! operations, so a broken invariant is detected soon after its cause.
+//! operations, so a broken invariant is detected soon after its cause. Some seeds compress every string, and some spill
+//! every string to a flash tier in a temporary file.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::db::{Db, ExpiryUpdate, Found, NewString};
+use tempfile::TempDir;
+
+use super::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
 use super::entry;
 use super::index::ScanPosition;
 use super::key::ShardMap;
@@ -19,7 +22,10 @@ use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::ActiveExpiry;
+use crate::flash::Options;
+use crate::flash::reads::ColdReads;
 use crate::memory::defrag::Defragmenter;
+use larder_base::clock::Clock;
 use larder_base::rng::Rng;
 
 const DBS: u64 = 3;
@@ -35,8 +41,18 @@ const POLICIES: [Policy; 8] = [
 ];
 /// Start of the tests' time: Unix ms in 2027.
 const START_MS: u64 = 1_800_000_000_000;
+/// Length of the longest value that an operation writes.
+const VALUE_BYTES_MAX: u64 = 20_000;
+/// A run spills less than this, so the ring overwrites no record.
+const FLASH_BYTES: u64 = 64 << 20;
 
 type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
+
+/// All of the seeds in `tests/run nightly`, and otherwise their first half.
+pub(super) fn half_or_all(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let is_nightly = std::env::var_os("LARDER_TEST_NIGHTLY").is_some();
+    if is_nightly { seeds } else { seeds.start..seeds.start.midpoint(seeds.end) }
+}
 
 /// Runs `test` for each seed, in a thread named after it.
 pub(super) fn each_seed(seeds: std::ops::Range<u64>, test: fn(u64)) {
@@ -50,6 +66,28 @@ pub(super) fn each_seed(seeds: std::ops::Range<u64>, test: fn(u64)) {
 /// Whether a random test compresses every string: with one seed in three, or with all if `LARDER_TEST_COMPRESS` is set.
 pub(super) fn is_compressed_seed(seed: u64) -> bool {
     seed % 3 == 2 || std::env::var_os("LARDER_TEST_COMPRESS").is_some()
+}
+
+/// Whether the model spills every string: with one seed in four, or with all if `LARDER_TEST_SPILL` is set.
+fn is_spilled_seed(seed: u64) -> bool {
+    seed % 4 == 1 || std::env::var_os("LARDER_TEST_SPILL").is_some()
+}
+
+/// Gives a keyspace a tier that spills every string. Returns the directory of its file.
+fn open_flash(keyspace: &Keyspace) -> TempDir {
+    let folder = TempDir::new().expect("a directory");
+    let options = Options {
+        path: folder.path().join("flash"),
+        size_bytes: FLASH_BYTES,
+        daily_bytes: 0,
+        has_readers: true,
+        memory_bytes: 256 << 20,
+        // With a clock that stands still, a slow machine never looks like a stalled disk.
+        clock: Clock::manual(START_MS),
+    };
+    keyspace.open_flash(options, true).expect("a tier");
+    keyspace.start_flash();
+    folder
 }
 
 /// Sometimes changes the dictionary of [`Mode::Always`], and sometimes continues a sweep.
@@ -81,7 +119,7 @@ impl World {
             keyspace: Keyspace::new(shard_map, policy, 0, seed, START_MS),
             model: vec![Entries::new(); DBS as usize],
             keys: 20 + rng.below(3000),
-            value_max: [16, 100, 1000, 20_000][rng.below(4) as usize],
+            value_max: [16, 100, 1000, VALUE_BYTES_MAX][rng.below(4) as usize],
             now_ms: START_MS,
             rng,
         }
@@ -103,7 +141,7 @@ impl World {
     }
 
     fn value(&mut self) -> Vec<u8> {
-        let max = if self.rng.below(50) == 0 { 20_000 } else { self.value_max };
+        let max = if self.rng.below(50) == 0 { VALUE_BYTES_MAX } else { self.value_max };
         let length = self.rng.below(max + 1) as usize;
         let byte = self.rng.next_u64() as u8;
         (0..length).map(|at| byte.wrapping_add(at as u8)).collect()
@@ -126,14 +164,16 @@ impl World {
     }
 
     fn step(&mut self) {
+        // The tier then refuses no value, however slow the disk is.
+        drop(self.keyspace.wait_for_flash(VALUE_BYTES_MAX as usize));
         let db = self.rng.below(DBS) as usize;
         match self.rng.below(100) {
-            0..=39 => self.set(db),
-            40..=54 => self.edit(db),
-            55..=59 => self.overwrite(db),
-            60..=66 => self.set_expiry(db),
-            67..=76 => self.remove(db),
-            77..=86 => self.read(db),
+            0..=39 => self.on_key(db, Self::set),
+            40..=54 => self.on_key(db, Self::edit),
+            55..=59 => self.on_key(db, Self::overwrite),
+            60..=66 => self.on_key(db, Self::set_expiry),
+            67..=76 => self.on_key(db, Self::remove),
+            77..=86 => self.on_key(db, Self::read),
             87 => self.now_ms += self.rng.below(4000),
             88 => self.expire(db),
             89..=92 => self.evict(db),
@@ -145,14 +185,25 @@ impl World {
         }
     }
 
-    fn set(&mut self, db: usize) {
-        let key = self.key();
+    /// Runs an operation on a random key. With a tier, it meets the stub or the installed value, and the value is spilled after it.
+    fn on_key(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8])) {
+        let name = self.key();
+        let key = self.keyspace.shard_map().key(&name);
+        if self.keyspace.has_flash() && self.rng.below(2) == 0 {
+            let installed = self.guard().db(db).install(&key, self.now_ms, &mut ColdReads::default());
+            assert_eq!(installed, Ok(()));
+        }
+        operation(self, db, &name);
+        self.guard().db(db).spill_for_test(&key);
+    }
+
+    fn set(&mut self, db: usize, key: &[u8]) {
         let value = self.value();
         let expires_at_ms = self.expires_at_ms();
         let keep = self.rng.below(4) == 0;
         let now_ms = self.now_ms;
         self.forget_expired(db);
-        let kept = self.model[db].get(&key).and_then(|&(_, expires_at_ms)| expires_at_ms);
+        let kept = self.model[db].get(key).and_then(|&(_, expires_at_ms)| expires_at_ms);
         let expiry = if keep {
             ExpiryUpdate::Keep
         } else {
@@ -161,16 +212,15 @@ impl World {
         let mut guard = self.guard();
         let shard_map = self.keyspace.shard_map();
         let held = guard.db(db);
-        let found = held.find(&shard_map.key(&key), now_ms);
-        assert_eq!(found.is_some(), self.model[db].contains_key(&key));
+        let found = held.find(&shard_map.key(key), now_ms);
+        assert_eq!(found.is_some(), self.model[db].contains_key(key));
         let new = NewString { bytes: &value, raw: false };
-        held.set_string(&shard_map.key(&key), found, new, expiry, now_ms).expect("the arena is not full");
+        held.set_string(&shard_map.key(key), found, new, expiry, now_ms).expect("the arena is not full");
         drop(guard);
-        self.model[db].insert(key, (value, if keep { kept } else { expires_at_ms }));
+        self.model[db].insert(key.to_vec(), (value, if keep { kept } else { expires_at_ms }));
     }
 
-    fn edit(&mut self, db: usize) {
-        let key = self.key();
+    fn edit(&mut self, db: usize, key: &[u8]) {
         let value = self.value();
         let now_ms = self.now_ms;
         let offset = (self.rng.below(2) == 0).then(|| self.rng.below(200) as usize);
@@ -178,13 +228,13 @@ impl World {
         let mut guard = self.keyspace.lock(0);
         let shard_map = self.keyspace.shard_map();
         let held = guard.db(db);
-        let found = held.find(&shard_map.key(&key), now_ms);
-        let length = held.edit_string(&shard_map.key(&key), found, now_ms, |buffer| match offset {
+        let found = held.find(&shard_map.key(key), now_ms);
+        let length = held.edit_string(&shard_map.key(key), found, now_ms, |buffer| match offset {
             Some(offset) => buffer.write_at(offset, &value),
             None => buffer.append(&value),
         });
         drop(guard);
-        let entry = self.model[db].entry(key).or_default();
+        let entry = self.model[db].entry(key.to_vec()).or_default();
         match offset {
             Some(offset) => {
                 entry.0.resize(entry.0.len().max(offset + value.len()), 0);
@@ -195,15 +245,14 @@ impl World {
         assert_eq!(length, Ok(entry.0.len()));
     }
 
-    fn overwrite(&mut self, db: usize) {
-        let key = self.key();
+    fn overwrite(&mut self, db: usize, key: &[u8]) {
         let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
-        let key_in = self.keyspace.shard_map().key(&key);
+        let key_in = self.keyspace.shard_map().key(key);
         let held = guard.db(db);
         let Some(found) = held.find(&key_in, now_ms) else { return };
-        let Some((value, _)) = self.model[db].get_mut(&key) else { panic!("found what was never set") };
+        let Some((value, _)) = self.model[db].get_mut(key) else { panic!("found what was never set") };
         for byte in value.iter_mut() {
             *byte ^= 0x55;
         }
@@ -219,46 +268,43 @@ impl World {
         }
     }
 
-    fn set_expiry(&mut self, db: usize) {
-        let key = self.key();
+    fn set_expiry(&mut self, db: usize, key: &[u8]) {
         let expires_at_ms = self.expires_at_ms();
         let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
-        let key_in = self.keyspace.shard_map().key(&key);
+        let key_in = self.keyspace.shard_map().key(key);
         let held = guard.db(db);
         let Some(found) = held.find(&key_in, now_ms) else { return };
         held.set_expiry(&key_in, found, expires_at_ms).expect("the arena is not full");
         drop(guard);
-        self.model[db].get_mut(&key).expect("found what was set").1 = expires_at_ms;
+        self.model[db].get_mut(key).expect("found what was set").1 = expires_at_ms;
     }
 
-    fn remove(&mut self, db: usize) {
-        let key = self.key();
+    fn remove(&mut self, db: usize, key: &[u8]) {
         let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
-        let key_in = self.keyspace.shard_map().key(&key);
+        let key_in = self.keyspace.shard_map().key(key);
         let held = guard.db(db);
         let found = held.find(&key_in, now_ms);
-        assert_eq!(found.is_some(), self.model[db].remove(&key).is_some());
+        assert_eq!(found.is_some(), self.model[db].remove(key).is_some());
         if let Some(found) = found {
             held.remove(key_in.hashed, found);
         }
     }
 
-    fn read(&mut self, db: usize) {
-        let key = self.key();
+    fn read(&mut self, db: usize, key: &[u8]) {
         let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
         let held = guard.db(db);
-        let found = held.find(&self.keyspace.shard_map().key(&key), now_ms);
+        let found = held.find(&self.keyspace.shard_map().key(key), now_ms);
         let read = found.map(|found| {
             held.touch(found, now_ms);
             (held.plain_string(found).expect("a string").to_vec(), held.expires_at_ms(found))
         });
-        assert_eq!(read.as_ref(), self.model[db].get(&key));
+        assert_eq!(read.as_ref(), self.model[db].get(key));
     }
 
     fn expire(&mut self, db: usize) {
@@ -276,18 +322,22 @@ impl World {
         let now_ms = self.now_ms;
         let mut guard = keyspace.lock(0);
         let policy = keyspace.policy();
-        let before = guard.db(db).entries();
+        // A victim loses its key or becomes a stub, and a stub is never a victim.
+        let in_memory = |db: &Db| db.entries() - db.table.stubs.totals.values as usize;
+        let before = in_memory(guard.db(db));
         let evicted = Evictor::new(guard.db(db)).evict(&mut self.rng, &mut EvictionSlice::default());
-        let after = guard.db(db).entries();
+        let after = in_memory(guard.db(db));
         assert_eq!(before - after, usize::from(evicted.is_some()));
         if policy == Policy::NoEviction {
             assert_eq!(evicted, None);
         }
-        if !policy.is_volatile() && policy != Policy::NoEviction {
-            assert_eq!(evicted.is_some(), before > 0, "there was something to evict");
-        }
         let held = guard.db(db);
         let rebuilding = held.eviction.queue_rebuild_block.is_some();
+        // One slice of a queue rebuild may meet only stubs.
+        let may_miss = rebuilding && held.table.stubs.totals.values > 0;
+        if !policy.is_volatile() && policy != Policy::NoEviction && !may_miss {
+            assert_eq!(evicted.is_some(), before > 0, "there was something to evict");
+        }
         self.model[db].retain(|key, (_, expires_at_ms)| {
             let found = held.peek(&keyspace.shard_map().key(key)).is_some();
             assert!(
@@ -341,7 +391,13 @@ impl World {
         }
     }
 
-    fn check(&mut self) {
+    /// The used memory that belongs to no database.
+    fn shared_bytes(&self) -> u64 {
+        self.keyspace.compression.bytes() + self.keyspace.flash_buffer_bytes()
+    }
+
+    /// Of a string on the disk it compares only the length, unless it `reads_disk`.
+    fn check(&mut self, reads_disk: bool) {
         let mut guard = self.keyspace.lock(0);
         for (db, model) in self.model.iter().enumerate() {
             let held = guard.db(db);
@@ -354,10 +410,11 @@ impl World {
                     );
                     continue;
                 };
-                assert_eq!(
-                    (&*held.plain_string(found).expect("a string"), held.expires_at_ms(found)),
-                    (&value[..], *expires_at_ms)
-                );
+                assert_eq!(held.expires_at_ms(found), *expires_at_ms);
+                match held.string(found).expect("a string") {
+                    StoredString::Cold(cold) if !reads_disk => assert_eq!(cold.plain_bytes(), value.len()),
+                    string => assert_eq!(&*string.plain().expect("a readable string"), &value[..]),
+                }
             }
             assert_eq!(scan_all(held).len(), held.entries());
         }
@@ -367,7 +424,7 @@ impl World {
         let reusable: usize = guard.dbs().map(|(_, db)| db.reusable_bytes()).sum();
         assert_eq!(
             (self.keyspace.used_bytes(), self.keyspace.reusable_bytes()),
-            (used as u64, reusable as u64),
+            (used as u64 + self.shared_bytes(), reusable as u64),
             "the published memory usage is wrong"
         );
     }
@@ -400,23 +457,28 @@ fn random_operations_match_the_model() {
         if compresses {
             world.keyspace.set_compression(Mode::Always);
         }
+        let _folder = is_spilled_seed(seed).then(|| open_flash(&world.keyspace));
         for step in 0..6_000 {
             world.step();
             if compresses {
                 stir_compression(&world.keyspace, &mut world.rng);
             }
             if step % check_every == 0 {
-                world.check();
+                world.check(false);
             }
         }
-        world.check();
+        world.check(true);
+        if let Some(stats) = world.keyspace.flash_stats() {
+            assert!(stats.disk.spilled_values > 0);
+            assert_eq!((stats.disk.refused_values, stats.unreadable_values), (0, 0));
+        }
         for db in 0..DBS as usize {
             drop(world.guard().take_db(db));
         }
         let empty = Keyspace::new(world.keyspace.shard_map().clone(), Policy::AllkeysLru, 0, seed, START_MS);
         assert_eq!(
             (world.keyspace.used_bytes(), world.keyspace.reusable_bytes()),
-            (DBS * empty.used_bytes(), 0),
+            (DBS * empty.used_bytes() + world.shared_bytes(), 0),
             "an emptied database keeps only its tables"
         );
     });
@@ -442,7 +504,7 @@ fn mutate(db: &mut Db, shard_map: &ShardMap, rng: &mut Rng, held: &mut BTreeMap<
 
 #[test]
 fn a_scan_returns_every_key_that_exists_throughout() {
-    each_seed(100..140, |seed| {
+    each_seed(half_or_all(100..140), |seed| {
         let mut rng = Rng::seeded(seed);
         let shard_map = ShardMap::seeded(0, seed);
         let mut db = Db::new(shard_map.clone(), Policy::AllkeysLru, START_MS);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 use super::policy::Policy;
 use super::s3fifo::S3Fifo;
 use crate::entry::{self, Queue};
-use crate::flash::stub::is_stub;
+use crate::flash::stub::{Place, is_stub};
 use crate::index::KeyHash;
 use crate::memory::arena::Handle;
 use crate::observe::registry::ObserverRegistry;
@@ -86,26 +86,28 @@ impl EvictionState {
         }
     }
 
-    /// Whether this node must keep an entry under its present policy, which may evict nothing.
-    pub(crate) fn protects(&self, table: &EntryTable, observers: &ObserverRegistry, handle: Handle) -> bool {
-        self.policy == Policy::NoEviction || !self.may_lose(table, observers, handle)
+    /// Whether the rules or the present policy, which may evict nothing, keep an entry.
+    pub(crate) fn protects(&self, table: &EntryTable, handle: Handle) -> bool {
+        self.policy == Policy::NoEviction || !self.may_lose(table, handle)
     }
 
-    /// Whether an entry belongs in a queue. A stub does not, because it leaves with its record.
+    /// Whether an entry belongs in a queue. A copy does not, because only its primary evicts. Nor does a stub, which leaves with
+    /// its record.
     pub(crate) fn is_evictable(
         &self,
         table: &EntryTable,
         observers: &ObserverRegistry,
         handle: Handle,
     ) -> bool {
-        self.may_lose(table, observers, handle) && !is_stub(table.arena.cell(handle))
+        self.may_lose(table, handle)
+            && !observers.follows_entry(table, handle)
+            && !is_stub(table.arena.cell(handle))
     }
 
-    /// Whether this node may evict an entry. If it is a replica of the entry, only the primary evicts.
+    /// Whether the rules and the kind of policy allow the eviction of an entry.
     #[inline]
-    fn may_lose(&self, table: &EntryTable, observers: &ObserverRegistry, handle: Handle) -> bool {
+    fn may_lose(&self, table: &EntryTable, handle: Handle) -> bool {
         (!self.policy.is_volatile() || table.expires_at_ms(handle).is_some())
-            && !observers.follows_entry(table, handle)
             && !self.is_pinned(table, handle)
     }
 
@@ -142,8 +144,10 @@ impl EvictionState {
     ) -> bool {
         let queue = entry::queue(table.arena.cell(handle));
         // Each stub passes here after a change of its TTL or of the rules, and when it moves behind a scan.
-        if is_stub(table.arena.cell(handle)) && self.protects(table, observers, handle) {
-            table.stubs.has_protected = true;
+        if is_stub(table.arena.cell(handle)) {
+            table.stubs.has_protected |= self.protects(table, handle);
+            let is_lost = table.cold(handle).is_some_and(|cold| cold.stub().place == Place::Lost);
+            table.stubs.needs_scan |= is_lost && !observers.follows_entry(table, handle);
         }
         let wanted = match queue {
             // This comes first, because pinned entries count towards their share also in a followed slot.

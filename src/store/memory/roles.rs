@@ -9,7 +9,7 @@
 //!   to free memory ([`Keyspace::pressure_bytes`]).
 //!
 //! Thus a node with many writes displaces its own keys, and not those of its neighbours. Only hash slots are compared,
-//! because a database is no sample of the keys.
+//! because a database is no sample of the keys. Spilled strings do not count, because a spill frees memory as an eviction does.
 //!
 //! Changes from a primary may always use that excess, because the removals that make room for them may be on their
 //! way. If a node must evict beyond it and finds no key of its own, the change fails.
@@ -88,8 +88,13 @@ impl Keyspace {
             match shard.existing_db(MIGRATION_DB).filter(|db| db.observers.follows_any()) {
                 Some(db) if number < self.shard_map().hash_shards() => {
                     let followed = db.observers.followed_slots();
-                    copies.add(db.observers.hidden_counts().0, followed);
-                    own.add(db.entries(), db.table.index.occupied_slots().saturating_sub(followed));
+                    let stubs = &db.table.stubs;
+                    copies.add(
+                        db.observers.hidden_counts().0.saturating_sub(stubs.followed_values as usize),
+                        followed,
+                    );
+                    let own_slots = db.table.index.occupied_slots().saturating_sub(followed);
+                    own.add(db.entries().saturating_sub(stubs.own_values() as usize), own_slots);
                 }
                 // A database is no sample of the keys, so its copy takes no part in the comparison.
                 Some(_) => {}
@@ -135,10 +140,15 @@ impl Keyspace {
         self.roles.is_restoring.store(true, Ordering::Relaxed);
     }
 
+    /// Whether a restore has begun, and has not ended.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.roles.is_restoring.load(Ordering::Relaxed)
+    }
+
     /// Ends a restore, if one has begun, and reduces the reserve to the memory that is still free. Call it once the
     /// node follows its slots again: without copies, it tolerates no excess.
     pub fn end_restore(&self) {
-        if self.roles.is_restoring.load(Ordering::Relaxed) {
+        if self.is_restoring() {
             let limit_bytes = self.limit_bytes();
             let free_bytes = limit_bytes.saturating_sub(self.counted_bytes());
             // The whole reserve would now evict the keys that have just been loaded.
@@ -155,6 +165,10 @@ impl Keyspace {
         let excess = self.excess_max() / 2;
         // A copy that needs the excess is admitted only if all planned ones fit, too. The other half is for their changes.
         if fits(bytes, 0) || fits(bytes.max(planned_bytes), excess) {
+            return true;
+        }
+        // A node that spills makes room without the loss of a key, as long as its file has some.
+        if self.can_spill_for(bytes) {
             return true;
         }
         let refused_ms = self.roles.refused_ms.swap(now_ms, Ordering::Relaxed);
@@ -178,7 +192,7 @@ impl Keyspace {
         // Without victims of its own, a node can only ask the primaries of large databases to stop their growth.
         let is_displaced = !(has_own_keys && self.evicts()) && self.databases_exceed_share();
         let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !can_evict_own || is_displaced;
-        // A sweep frees the memory without the loss of a key.
+        // A training and its sweep free the memory without the loss of a key.
         if is_asking && !self.compression.spares_keys() {
             self.excess_bytes().max(0).cast_unsigned()
         } else {
@@ -212,7 +226,7 @@ impl Keyspace {
 
     /// The excess up to which changes from other nodes, keys of a snapshot and maintenance evict nothing.
     pub(crate) fn tolerated_import_bytes(&self) -> i64 {
-        if self.roles.is_restoring.load(Ordering::Relaxed) {
+        if self.is_restoring() {
             self.excess_max() + self.reserved_bytes().cast_signed()
         } else if self.roles.has_copies() || self.is_rebalanced() {
             self.excess_max()
@@ -221,7 +235,13 @@ impl Keyspace {
         }
     }
 
-    fn excess_max(&self) -> i64 {
+    /// Whether this node follows slots.
+    pub(crate) fn has_copies(&self) -> bool {
+        self.roles.has_copies()
+    }
+
+    /// The excess that a node with copies tolerates.
+    pub(crate) fn excess_max(&self) -> i64 {
         self.limit_bytes().cast_signed() / TOLERATED_SHARE
     }
 
@@ -233,6 +253,10 @@ impl Keyspace {
 
     #[cold]
     fn evict_slice(&self, shard: usize) -> bool {
+        // The values would be evicted now, and can be spilled in a moment.
+        if self.is_flash_busy() {
+            return true;
+        }
         let bytes = self.roles.pressure.load(Ordering::Relaxed);
         let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
         let freed = VictimSearch::new(self, shard).run_slice(bytes.max(1), false, &lock);

@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};
-use crate::entry::Metadata;
+use crate::entry::{INLINE_KEY_MAX, Metadata};
+use crate::flash::cold::ColdValue;
+use crate::flash::stub::Fingerprint;
 use crate::key::Key;
 use crate::keyspace::{Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
@@ -174,8 +176,17 @@ struct ImportedEntry<'a> {
 /// A change of one key that takes a short time. Its times are those of this node's clock.
 enum ImportedChange<'a> {
     Entry(ImportedEntry<'a>),
+    /// The source has spilled the string with this fingerprint.
+    Spill {
+        meta: EntryMeta,
+        attributes: Attributes<'a>,
+        string: Fingerprint,
+    },
     Absent,
-    Patch { offset: usize, bytes: &'a [u8] },
+    Patch {
+        offset: usize,
+        bytes: &'a [u8],
+    },
     Expiry(Option<u64>),
 }
 
@@ -440,9 +451,10 @@ impl SlotImport {
         let mut run = Vec::with_capacity(RECORDS_PER_STEP);
         let mut done = 0;
         let mut wanted = 0;
+        let mut spilled = 0;
         let mut shard = None;
         let is_long = self.is_long_step(records);
-        while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
+        while run.len() < RECORDS_PER_STEP && wanted + spilled < BYTES_PER_STEP && done < records.len() {
             // The next call handles a record of another kind first.
             let Ok((record, length)) = Record::decode(&records[done..]) else { break };
             // Such a patch must begin a call of its own, so that the caller sees it in `is_long_step`.
@@ -455,10 +467,18 @@ impl SlotImport {
                 break;
             }
             self.check_importing(key.slot)?;
-            if matches!(change, ImportedChange::Entry(..) | ImportedChange::Absent) {
-                self.discard_parts(&key);
+            match change {
+                ImportedChange::Entry(..) | ImportedChange::Absent => self.discard_parts(&key),
+                ImportedChange::Spill { string, .. } => {
+                    self.discard_parts(&key);
+                    keyspace.expect_stubs();
+                    spilled += string.length as usize;
+                }
+                ImportedChange::Patch { .. } | ImportedChange::Expiry(_) => {}
             }
             wanted += match record {
+                // A stub takes the place of its string.
+                Record::Entry { meta, .. } if meta.body == BodyKind::Spilled => 0,
                 Record::Entry { attributes, value, .. } => {
                     key.bytes.len() + value.len() + attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
                 }
@@ -479,7 +499,10 @@ impl SlotImport {
         now_ms: u64,
     ) -> Result<usize, ImportError> {
         let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else { return Ok(0) };
-        keyspace.evict_for_import(shard, batch.wanted_bytes)?;
+        // Removals and spills are the way out for a node that is over its limit, so they are never refused.
+        if batch.wanted_bytes > 0 {
+            keyspace.evict_for_import(shard, batch.wanted_bytes)?;
+        }
         let mut guard = keyspace.lock(shard);
         let db = guard.db(MIGRATION_DB);
         for (key, change) in batch.changes {
@@ -488,6 +511,10 @@ impl SlotImport {
                 ImportedChange::Entry(entry) => {
                     self.entries += 1;
                     target.put(Some(entry), now_ms).map(|()| true)
+                }
+                ImportedChange::Spill { meta, attributes, string } => {
+                    let value = target.cold_copy(string, keyspace.has_room_for_records());
+                    target.put(Some(ImportedEntry { meta, attributes, value }), now_ms).map(|()| true)
                 }
                 ImportedChange::Absent => target.put(None, now_ms).map(|()| true),
                 ImportedChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
@@ -506,6 +533,11 @@ impl SlotImport {
         record: Record<'a>,
     ) -> Result<Option<(&'a [u8], ImportedChange<'a>)>, ImportError> {
         Ok(Some(match record {
+            Record::Entry { meta, attributes, key, value } if meta.body == BodyKind::Spilled => {
+                let string = Fingerprint::decode(value).filter(|_| key.len() <= INLINE_KEY_MAX);
+                let string = string.ok_or(RecordError::Unknown)?;
+                (key, ImportedChange::Spill { meta: self.localized(meta), attributes, string })
+            }
             Record::Entry { meta, attributes, key, value } if meta.body.is_whole() => {
                 let value = match meta.body {
                     BodyKind::String => NewValue::String(value.into()),
@@ -545,11 +577,17 @@ impl<'a> HiddenKey<'a> {
         Ok(Self { db, key })
     }
 
-    /// Takes the value out of the entry; `None` if the key does not exist.
+    /// Takes the value out of the entry; `None` if the key does not exist, or has a stub, whose read would block the thread.
     fn take_value(self) -> Option<Value> {
         let Self { db, key } = self;
-        let found = db.peek(key)?;
+        let found = db.peek(key).filter(|found| db.table.cold(db.handle(*found)).is_none())?;
         db.take_value(found).or_else(|| db.copy_value(found))
+    }
+
+    /// The value for a string that the source has spilled; see [`ColdValue::of_copy`].
+    fn cold_copy(&self, string: Fingerprint, may_keep: bool) -> NewValue<'static> {
+        let table = &self.db.table;
+        NewValue::Cold(Box::new(ColdValue::of_copy(table, table.peek(self.key), string, may_keep)))
     }
 
     /// Stores an imported value, or removes the key.
@@ -580,6 +618,11 @@ impl<'a> HiddenKey<'a> {
         let Self { db, key } = self;
         let is_long_enough = |found: &Found| db.string(*found).is_some_and(|string| string.len() >= offset);
         let Some(found) = db.peek(key).filter(is_long_enough) else { return Ok(false) };
+        // The primary has its string in memory, so this stub has missed an install. The whole key will replace it.
+        if db.table.cold(db.handle(found)).is_some() {
+            db.remove(key.hashed, found);
+            return Ok(false);
+        }
         let Some(found) = db.expand(key, found)? else { return Ok(false) };
         db.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
         Ok(true)
@@ -618,8 +661,8 @@ fn decode_collection(body: BodyKind, bytes: &[u8]) -> Result<Value, ImportError>
     let value = match body {
         BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
         BodyKind::String | BodyKind::Encoded => Value::decode(bytes),
-        // Unreachable: parts are assembled first.
-        BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
+        // Parts are assembled first, and a spill fits into one record.
+        BodyKind::PartOf { .. } | BodyKind::DeltaOf | BodyKind::Spilled => None,
     };
     value.ok_or(ImportError::Malformed(RecordError::Unknown))
 }

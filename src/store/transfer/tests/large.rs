@@ -8,6 +8,7 @@ use crate::db::collections::EditOutcome;
 use crate::entry::Queue;
 use crate::eviction::policy::Policy;
 use crate::keyspace::Keyspace;
+use crate::tests::half_or_all;
 use crate::transfer::export::SlotExport;
 use crate::transfer::import::{ImportError, SlotImport};
 use crate::transfer::log::UNIT_BYTES_MAX;
@@ -479,7 +480,7 @@ fn long_strings_that_are_left_to_the_log_fit_into_a_unit() {
 /// Permanent writes to a leaderboard or a queue must not restart its transfer.
 #[test]
 fn permanent_writes_do_not_restart_the_transfer() {
-    for seed in 0..8 {
+    for seed in half_or_all(0..8) {
         let mut rng = Rng::seeded(seed);
         let source = source();
         let target = keyspace(0, Policy::AllkeysLru, 2);

@@ -17,7 +17,7 @@ use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::memory::defrag::Defragmenter;
 use crate::shard_set::ShardSet;
-use crate::tests::each_seed;
+use crate::tests::{each_seed, half_or_all};
 use crate::transfer::block::{Block, BlockReader};
 use crate::transfer::export::SlotExport;
 use crate::transfer::import::SlotImport;
@@ -28,8 +28,8 @@ use crate::transfer::slots::SlotRole;
 use crate::transfer::tests::large::{change_elements, source, write_queues};
 use crate::transfer::tests::writes::{any_key, change_key};
 use crate::transfer::tests::{
-    Entries, MIGRATING, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, send_all,
-    set,
+    Entries, MIGRATING, START_MS, deliver, drain, each_shard, entries, flush, keyspace, migrating_slots,
+    send_all, set,
 };
 use crate::value::set::Set;
 use crate::value::{Thresholds, ValueType};
@@ -37,15 +37,15 @@ use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 
 /// A node that replicates the slots of [`MIGRATING`], and the next block for it from each shard.
-struct Replica {
-    keyspace: Keyspace,
+pub(super) struct Replica {
+    pub(super) keyspace: Keyspace,
     import: SlotImport,
     next_blocks: Vec<Option<u64>>,
 }
 
 impl Replica {
     /// A replica that has received a copy. `log_slots` was called in the same moment.
-    fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
+    pub(super) fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
         send_all(&mut copy.export, &mut copy.import, primary, &copy.keyspace, now_ms);
         let log = |shard: usize| {
             let shard_map = primary.shard_map();
@@ -59,7 +59,7 @@ impl Replica {
     }
 
     /// Applies all changes until now. Returns the bytes of their records.
-    fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
+    pub(super) fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
         let mut bytes = 0;
         for shard in 0..primary.shards() {
             while let Some(number) = self.next_blocks[shard] {
@@ -93,7 +93,7 @@ impl Replica {
     }
 
     /// Checks that the replica has the keys of the primary. Expired ones do not count.
-    fn compare(&self, primary: &Keyspace, now_ms: u64) {
+    pub(super) fn compare(&self, primary: &Keyspace, now_ms: u64) {
         let live = |keyspace: &Keyspace| {
             let mut found: Entries = entries(keyspace, &migrating_slots());
             found.retain(|_, (_, expires_at_ms, _)| {
@@ -127,14 +127,14 @@ fn changes(block: &Arc<Block>) -> Vec<(LocalSlot, Vec<u8>)> {
 }
 
 /// A first copy in progress.
-struct Copying {
+pub(super) struct Copying {
     export: SlotExport,
-    keyspace: Keyspace,
+    pub(super) keyspace: Keyspace,
     import: SlotImport,
 }
 
 impl Copying {
-    fn begin(primary: &Keyspace, seed: u64) -> Self {
+    pub(super) fn begin(primary: &Keyspace, seed: u64) -> Self {
         let slots = migrating_slots();
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
         for &slot in &slots {
@@ -147,13 +147,12 @@ impl Copying {
         }
     }
 
-    fn step(&mut self, primary: &Keyspace, now_ms: u64) {
+    pub(super) fn step(&mut self, primary: &Keyspace, now_ms: u64) {
         let mut buffer = SendBuffer::default();
-        let mut records = Vec::new();
         self.export.scan_step(primary, now_ms, &mut buffer);
         self.export.dirty_keys_step(primary, now_ms, &mut buffer);
-        while buffer.fill(&mut records, usize::MAX) {}
-        deliver(&mut self.import, &self.keyspace, &records, now_ms).expect("the records are valid");
+        deliver(&mut self.import, &self.keyspace, &drain(&mut buffer), now_ms)
+            .expect("the records are valid");
     }
 }
 
@@ -278,7 +277,7 @@ impl World {
 
 #[test]
 fn a_replica_has_the_same_keys_after_each_unit() {
-    each_seed(0..24, |seed| {
+    each_seed(half_or_all(0..24), |seed| {
         let mut world = World::new(seed);
         for _ in 0..8_000 {
             world.step();

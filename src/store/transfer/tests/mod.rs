@@ -3,9 +3,11 @@
 pub(crate) mod large;
 mod log;
 mod random;
+mod spills;
 pub(crate) mod writes;
 
 use std::collections::HashMap;
+use std::task::{Poll, Waker};
 
 use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::{self, Metadata};
@@ -165,10 +167,17 @@ pub(crate) fn send_all(
         if !more && buffer.is_empty() {
             return;
         }
-        let mut frame = Vec::new();
-        buffer.fill(&mut frame, usize::MAX);
-        deliver(import, target, &frame, now_ms).expect("the records are valid");
+        deliver(import, target, &drain(&mut buffer), now_ms).expect("the records are valid");
     }
+}
+
+/// All records of a buffer.
+fn drain(buffer: &mut SendBuffer) -> Vec<u8> {
+    let mut records = Vec::new();
+    while buffer.fill(&mut records, usize::MAX) {
+        assert_eq!(buffer.poll_cold(Waker::noop()), Poll::Ready(Ok(())), "these tiers read at once");
+    }
+    records
 }
 
 #[test]
