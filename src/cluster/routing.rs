@@ -82,7 +82,9 @@ impl ViewReader {
     #[inline]
     pub fn current(&mut self, router: &SlotRouter) -> &Rc<VersionedView> {
         let version = router.view_version();
-        self.0.take_if(|known| known.version != version);
+        if self.0.as_ref().is_some_and(|known| known.version != version) {
+            self.0 = None;
+        }
         self.0.get_or_insert_with(|| Rc::new(VersionedView { version, view: router.view() }))
     }
 }

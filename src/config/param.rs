@@ -10,12 +10,14 @@ const NAME_COMPARED_MAX: usize = 64;
 /// Ends of the names of addresses, ports and paths, which belong to one node.
 const OWN_ENDINGS: [&str; 8] = ["bind", "port", "-ip", "-host", "-hostname", "file", "filename", "dir"];
 /// Other parameters that describe the machine of a node, or matter only while it joins.
-const OWN_NAMES: [&str; 10] = [
+const OWN_NAMES: [&str; 12] = [
     "node-name",
     "unixsocket",
     "threads",
     "shards",
     "maxmemory",
+    "flash-size",
+    "flash-daily-writes",
     "cluster-zone",
     "cluster-weight",
     "cluster-seeds",
@@ -276,7 +278,9 @@ fn nearest(name: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{OWN_NAMES, find, nearest, unknown};
+    use std::collections::HashSet;
+
+    use super::{Config, OWN_NAMES, PARAMS, find, nearest, unknown};
 
     #[test]
     fn addresses_and_machines_belong_to_one_node() {
@@ -300,5 +304,37 @@ mod tests {
         assert_eq!(nearest("zzzzzz"), None);
         assert!(unknown("prot").contains("'port'"));
         assert!(unknown(&"x".repeat(100_000)).contains("--print-config"));
+    }
+
+    #[test]
+    fn rows_are_complete_and_unique() {
+        let mut seen = HashSet::new();
+        for param in PARAMS {
+            for name in param.names() {
+                assert!(seen.insert(name), "{name} twice");
+                assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'), "{name}");
+            }
+            assert!(param.doc().ends_with('.'), "{}: say what it does", param.name);
+            assert!(!param.expects().is_empty() && !param.section.is_empty());
+            let says_so = param.doc().starts_with("No effect") || param.doc().starts_with("Always");
+            assert_eq!(param.effective, !says_so, "{}: doc and row disagree", param.name);
+            let is_among_ineffective = param.section.ends_with("without effect");
+            assert_eq!(param.effective, !is_among_ineffective, "{}: under the wrong heading", param.name);
+        }
+    }
+
+    #[test]
+    fn names_of_valkey_are_aliases() {
+        for (other, ours) in [("availability-zone", "cluster-zone"), ("log-format", "logformat")] {
+            assert_eq!(find(other).map(|param| param.name), Some(ours));
+        }
+    }
+
+    #[test]
+    fn the_readme_table_names_the_listed_parameters() {
+        let text = Config::markdown();
+        for param in PARAMS {
+            assert_eq!(text.contains(&format!("| `{}`", param.name)), param.listed, "{}", param.name);
+        }
     }
 }

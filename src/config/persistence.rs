@@ -11,6 +11,8 @@ use crate::types::Value;
 const FLASH_FILE: &str = "larder.flash";
 /// The default budget is this many times the size of the file. With one, values that were never read could not fill it.
 const DAILY_FILLINGS: u64 = 2;
+/// It is at least this. So much wears out no SSD, and a small file is filled many times a day.
+const DAILY_BYTES_MIN: u64 = 10 << 30;
 
 /// A name without a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,19 +108,14 @@ impl Config {
     /// The bytes that the flash tier may write in a day.
     pub fn flash_daily_bytes(&self) -> u64 {
         match self.flash_daily_writes {
-            0 => self.flash_size.saturating_mul(DAILY_FILLINGS),
+            0 => self.flash_size.saturating_mul(DAILY_FILLINGS).max(DAILY_BYTES_MIN),
             bytes => bytes,
         }
     }
 
     /// The reason why this server cannot have the flash tier that it asks for, if it cannot.
     pub(super) fn flash_mistake(&self) -> Option<&'static str> {
-        if self.flash_size == 0 {
-            None
-        } else if self.is_clustered() {
-            Some("flash-size: a cluster node cannot have a flash tier; remove it, or run a single server")
-        } else {
-            self.flash_path().is_none().then_some("flash-size: requires dir or flash-dir, for its file")
-        }
+        (self.flash_size != 0 && self.flash_path().is_none())
+            .then_some("flash-size: requires dir or flash-dir, for its file")
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::save::{SaveOptions, write_snapshot};
+use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::file::{create, sync_directory_of, with_suffix};
 use larder_base::os::{OS, OperatingSystem};
 use larder_base::text::counted;
@@ -99,7 +99,7 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<
     }
     let attempt = || {
         let mut file = ReplacingFile::create(path, options.pace)?;
-        let saved = write_snapshot(hub, &mut file, options)?;
+        let saved = write_snapshot(hub, &mut file, Recipient::Successor, options)?;
         file.commit().map(|()| saved)
     };
     let is_interrupted = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted;

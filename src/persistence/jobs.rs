@@ -126,10 +126,10 @@ impl Jobs {
             return;
         };
         let now_ms = self.hub.clock.wall_ms();
-        self.save.take_if(|thread| thread.is_finished());
-        if self.save.is_some() {
+        if self.save.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
+        self.save = None;
         if self.needs_snapshot(now_ms) {
             self.hub.persistence.request_save(SavePace::Background, now_ms);
         }

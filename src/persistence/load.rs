@@ -29,8 +29,10 @@ use larder_rdb::skipped::SkippedKeys;
 use larder_resp::args::OwnedArgs;
 use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
+use larder_store::compression::snapshot::DICTIONARY_FIELD;
 use larder_store::db::put::NewValue;
-use larder_store::flash::restart::StubLoader;
+use larder_store::flash::restart::{LoadedStub, StubLoader};
+use larder_store::transfer::record::SPILL_LEVEL;
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, RdbReader, kind};
 
@@ -130,11 +132,15 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         loaded: Mutex::default(),
         stubs: RwLock::default(),
     };
-    // The first section may have the checkpoint of the flash tier, which must come before any spill.
+    // The first section may have the checkpoint of the flash tier and the dictionaries, which must come before any key.
     loader.load_next();
     hub.keyspace.start_flash();
     if hub.cluster.is_enabled() && loader.loaded.lock().node.is_none() {
         return Loaded { is_outdated: true, ..loader.loaded.into_inner() };
+    }
+    if let Some(node) = &loader.loaded.lock().node {
+        // The keys may no longer fit into the memory, for example beside the buffers of a new tier.
+        hub.keyspace.allow_spills(node.table.level >= SPILL_LEVEL);
     }
     thread::scope(|scope| {
         for number in 1..config.worker_count() {
@@ -301,6 +307,9 @@ impl Loader<'_> {
                         Err(level) => self.loaded.lock().unknown_level = Some(level),
                     }
                 }
+                Ok((_, Item::Aux(name, value))) if *name == *DICTIONARY_FIELD.as_bytes() => {
+                    self.load_dictionary(&value);
+                }
                 Ok((_, Item::Aux(name, value))) => self.stubs.write().add_field(keyspace, &name, &value),
                 Ok(_) => {}
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),
@@ -311,6 +320,16 @@ impl Loader<'_> {
             store(shard, keys);
         }
         counts
+    }
+
+    fn load_dictionary(&self, field: &[u8]) {
+        // A node loads no keys from such a file, and the dictionary may have pieces of keys that were flushed since.
+        if self.hub.cluster.is_enabled() && self.loaded.lock().node.is_none() {
+            return;
+        }
+        if let Some(restored) = self.hub.keyspace.restore_dictionary(field) {
+            self.stubs.write().add_dictionary(restored);
+        }
     }
 
     /// The error is the reason why the key is skipped.
@@ -324,7 +343,17 @@ impl Loader<'_> {
         let value = match key.kind {
             kind::STRING if is_stub => {
                 let stub = RdbReader::new(key.body).string().map_err(invalid)?;
-                NewValue::Cold(Box::new(self.stubs.read().value(&self.hub.keyspace, &key.name, &stub)?))
+                let loaded = self.stubs.read().value(&self.hub.keyspace, &key.name, &stub);
+                let LoadedStub { value, loss } = loaded.ok_or("invalid value")?;
+                match loss {
+                    // A node keeps the stub. It may be a copy, or replicas must learn of its eviction.
+                    Some(reason) if self.hub.cluster.is_enabled() => {
+                        self.loaded.lock().skipped.add(reason, 1)
+                    }
+                    Some(reason) => return Err(reason),
+                    None => {}
+                }
+                NewValue::Cold(Box::new(value))
             }
             kind::STRING => NewValue::String(RdbReader::new(key.body).string().map_err(invalid)?),
             kind => NewValue::Decoded(rdb::decode_body(kind, key.body, &self.thresholds).map_err(invalid)?),

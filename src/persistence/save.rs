@@ -20,6 +20,7 @@ use larder_rdb::writer::SnapshotWriter;
 use larder_store::capture::cold_keys::ColdKeys;
 use larder_store::capture::records::RecordBuffer;
 use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
+use larder_store::compression::snapshot::DICTIONARY_FIELD;
 use larder_store::flash::ReadError;
 
 /// The auxiliary field with the state of a cluster node that has shut down.
@@ -50,25 +51,31 @@ pub(crate) struct Saved {
     pub slots: SlotSet,
 }
 
-/// Writes a snapshot in the lowest RDB version of Redis that holds the keys.
-///
-/// # Errors
-/// As for [`write_snapshot_as`].
-pub(crate) fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> io::Result<Saved> {
-    let version = hub.persistence.lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms());
-    write_snapshot_as(hub, sink, version, options)
+/// The reader of a snapshot.
+#[derive(Clone, Copy)]
+pub(crate) enum Recipient {
+    /// The next process of this server. It gets the dictionaries, and the lowest RDB version of Redis that holds the keys.
+    Successor,
+    /// A replica or a client, which reads this version. It gets no dictionary, because that has pieces of deleted values.
+    Other(RdbVersion),
 }
 
 /// Writes a snapshot to `sink`, after any other one has ended.
 ///
 /// # Errors
 /// Those of the sink and of `progress`. The kind is [`io::ErrorKind::Interrupted`] if another attempt may succeed.
-pub(crate) fn write_snapshot_as(
+pub(crate) fn write_snapshot(
     hub: &Hub,
     sink: impl Write,
-    rdb_version: RdbVersion,
+    recipient: Recipient,
     options: SaveOptions<'_>,
 ) -> io::Result<Saved> {
+    let rdb_version = match recipient {
+        Recipient::Successor => {
+            hub.persistence.lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms())
+        }
+        Recipient::Other(rdb_version) => rdb_version,
+    };
     let _turn = loop {
         (options.progress)(0)?;
         if let Some(turn) = hub.persistence.walk_turn.try_lock_for(WAIT) {
@@ -84,11 +91,15 @@ pub(crate) fn write_snapshot_as(
     if let Some((node, _)) = options.node {
         writer.field(NODE_FIELD, node.encode().as_bytes())?;
     }
+    let is_for_successor = matches!(recipient, Recipient::Successor);
     // This is decided once, because stubs need the fields of the first section.
-    let has_stubs = hub.keyspace.is_flash_closed();
-    if has_stubs {
-        for (name, value) in hub.keyspace.flash_fields() {
-            writer.field(name, &value)?;
+    let has_stubs = is_for_successor && (hub.keyspace.is_flash_closed() || options.node.is_some());
+    if has_stubs && let Some((name, value)) = hub.keyspace.flash_field() {
+        writer.field(name, value)?;
+    }
+    if is_for_successor {
+        for value in hub.keyspace.dictionary_fields() {
+            writer.field(DICTIONARY_FIELD, &value)?;
         }
     }
     for library in hub.scripting.functions.current().iter() {
@@ -153,7 +164,7 @@ fn write_keys(
             WalkStep::InRecord => writer.records(records)?,
             WalkStep::InSlot | WalkStep::AfterSlot => {
                 // The section may end, and the loader then takes its slots for complete.
-                lost_keys += write_cold_keys(writer, records, has_stubs)?;
+                lost_keys += write_cold_keys(writer, records, has_stubs, options)?;
                 writer.complete_records(records, walk.finished_slots())?
             }
         }
@@ -170,10 +181,13 @@ fn write_cold_keys(
     writer: &mut SnapshotWriter<impl Write>,
     records: &mut RecordBuffer,
     has_stubs: bool,
+    options: SaveOptions<'_>,
 ) -> io::Result<u64> {
     let mut keys = ColdKeys::take(records);
     let mut lost_keys = 0;
-    while let Some(pushed) = if has_stubs { keys.push_stub(records) } else { keys.push_value(records) } {
+    while let Some(pushed) =
+        if has_stubs { keys.push_stub(records, options.node.is_some()) } else { keys.push_value(records) }
+    {
         match pushed {
             Ok(()) => writer.records(records)?,
             // The values still exist, so a snapshot without them must not replace the last one.

@@ -28,7 +28,7 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
 
-use crate::save::{SaveOptions, write_snapshot};
+use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::format::FormatLevels;
 use larder_base::os::{OS, OperatingSystem};
 use larder_base::rules::definition::print_lines;
@@ -319,7 +319,7 @@ pub fn inherit() -> anyhow::Result<Inherited> {
 /// Writes a snapshot to a file without a name, in memory.
 pub(crate) fn save_in_memory(hub: &Hub, options: SaveOptions<'_>) -> io::Result<File> {
     let file = OS.memory_file("larder-snapshot")?;
-    let saved = write_snapshot(hub, &file, options)?;
+    let saved = write_snapshot(hub, &file, Recipient::Successor, options)?;
     info!("passing {} ({}) on to the new program", counted(saved.keys, "key"), human_memory(saved.bytes));
     Ok(file)
 }

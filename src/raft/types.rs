@@ -1,4 +1,4 @@
-//! Type parameters of openraft, with short names for its types. Code outside `peer::raft` uses only
+//! Type parameters of openraft, with short names for its types. Code outside this crate uses only
 //! [`super::Consensus`].
 
 use std::fmt;

@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .blocking(WaitKind::Fill, TimeoutArg::Option(wait_position))
         .acks(AckRule::Async)
         .group(CommandGroup::String)
-        .since("7.4.0")
+        .since("1.0.0")
         .complexity("O(1).")
         .summary("Returns the state and the value of a key, and a token if the caller should load the value.")
         .args(&[
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .value_use(ValueUse::Never)
         .acks(AckRule::Async)
         .group(CommandGroup::String)
-        .since("7.4.0")
+        .since("1.0.0")
         .complexity("O(1).")
         .summary("Returns a lease of GETLEASE without a value, so that another client can load the key.")
         .args(&[Arg::key("key", 0), Arg::string("token")])

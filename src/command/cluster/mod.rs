@@ -5,6 +5,15 @@
 //!
 //! Without a lease, a node returns neither slots nor keys, which may be outdated; clients then ask another
 //! node. It still reports its identity and state. Outside a cluster, every subcommand returns an error.
+//!
+//! - `specs`: the rows of all subcommands
+//! - `topology`: SLOTS, SHARDS and NODES
+//! - `state`: INFO, MYID, LINKS and the other reports on this node
+//! - `keys`: KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and SLOT-STATS
+//! - `admin`: DRAIN, UNDRAIN, RECOVER and SET-REPLICAS
+//! - `databases`: DATABASES and MOVE-DATABASE
+//! - `sentinel`: the command SENTINEL
+//! - `gateway`: the gateway's plans for commands on several nodes
 
 mod admin;
 mod databases;

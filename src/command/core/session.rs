@@ -199,6 +199,13 @@ pub struct PendingReads {
     pub(crate) requests: usize,
 }
 
+impl PendingReads {
+    /// The length of all records, including those that have not arrived yet.
+    pub fn bytes(&self) -> usize {
+        self.reads.bytes()
+    }
+}
+
 /// How the current request of a session is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {

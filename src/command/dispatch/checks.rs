@@ -71,8 +71,8 @@ fn check_memory(
         return Ok(());
     }
     let bytes = args.span_bytes();
-    if worker.hub.keyspace.exceeds_pinned_share(bytes) {
-        rule_effects::reject_pinned_keys(&worker.hub, session, session.db, command, args)?;
+    if worker.hub.keyspace.fills_pinned_share(bytes) {
+        check_pinned_keys(&worker.hub, session, command, args)?;
     }
     if bytes >= EVICTION_MIN_BYTES {
         return make_room_for_large(worker, session, command, args);
@@ -82,6 +82,24 @@ fn check_memory(
     } else {
         Ok(())
     }
+}
+
+/// Rejects a write of pinned keys that have filled their share, unless compression makes room for it.
+#[cold]
+fn check_pinned_keys(
+    hub: &Hub,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), AdmitError> {
+    let Err(error) = rule_effects::reject_pinned_keys(hub, session, session.db, command, args) else {
+        return Ok(());
+    };
+    if hub.keyspace.awaits_scheduled_training() {
+        return Err(AdmitError::Retry);
+    }
+    hub.keyspace.sweep_for_pinned(args.span_bytes());
+    if hub.keyspace.exceeds_pinned_share(args.span_bytes()) { Err(error.into()) } else { Ok(()) }
 }
 
 /// Evicts keys for a large request, or rejects it if its elements would take the memory beyond the ceiling.

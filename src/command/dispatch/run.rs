@@ -185,7 +185,11 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 
 #[inline(always)]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    if cx.worker.has_flash { call_with_flash(cx, command, args) } else { call_in_memory(cx, command, args) }
+    if cx.data.keyspace.may_have_stubs() {
+        call_with_flash(cx, command, args)
+    } else {
+        call_in_memory(cx, command, args)
+    }
 }
 
 #[inline(never)]

@@ -97,7 +97,8 @@ impl Client {
         self.has(flag::LINK) && self.watched_keys.load(Ordering::Relaxed) == 0
     }
 
-    /// Memory of the buffers, the transaction, the forwarded requests, the subscriptions and the watched keys.
+    /// Memory of the buffers, the transaction, the forwarded requests, the subscriptions, the watched keys and the reads from
+    /// the flash tier.
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.query_bytes, &self.query_free_bytes, &self.queued_bytes, &self.gateway_bytes];
         // The session has a name, and so has the table that finds the client by it.
@@ -106,6 +107,7 @@ impl Client {
         buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>()
             + items.map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES).sum::<usize>()
             + names.iter().map(|bytes| 2 * bytes.load(Ordering::Relaxed)).sum::<usize>()
+            + self.cold_read_bytes.load(Ordering::Relaxed)
             + self.reply_bytes()
     }
 

@@ -196,6 +196,8 @@ pub struct Client {
     pub blocked_bytes: AtomicUsize,
     /// Requests and replies that the gateway holds for it.
     pub gateway_bytes: AtomicUsize,
+    /// Records that are read from the flash tier for its next requests.
+    pub cold_read_bytes: AtomicUsize,
     /// The size for which its request is admitted; 0 without an [`admission`].
     admitted_bytes: AtomicUsize,
     /// The client's share of the sum for `maxmemory-clients`.
@@ -244,6 +246,7 @@ impl Client {
             prefix_bytes: AtomicUsize::new(0),
             blocked_bytes: AtomicUsize::new(0),
             gateway_bytes: AtomicUsize::new(0),
+            cold_read_bytes: AtomicUsize::new(0),
             admitted_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),

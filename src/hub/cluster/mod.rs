@@ -2,6 +2,14 @@
 //!
 //! The tasks in the crate `peer` publish the status and execute the requests. Without cluster support all of it is
 //! empty.
+//!
+//! - `counters`: the counters of the cluster and of the gateway
+//! - `forecast`: the inputs of the forecast for a drain or a stop
+//! - `settings`: the way from a new slot table to the settings that all nodes share
+//! - `sentinel`: the gateway that the Sentinel port names as the master
+//! - `links`: the gateway's links, on their way to the workers
+//! - `outages`: the nodes for which the gateway has just waited without an answer
+//! - `witnesses`: the gateway's questions to witnesses, and their statements
 
 pub mod counters;
 mod forecast;
@@ -392,6 +400,15 @@ impl ClusterHandle {
     /// The receiver of the requests; `None` after the first call.
     pub fn take_requests(&self) -> Option<mpsc::Receiver<PendingAdminRequest>> {
         self.request_receiver.lock().take()
+    }
+}
+
+/// The flash tier of this node, for the forecast of a drain. The limit is 0 only without a tier.
+pub fn node_flash(keyspace: &Keyspace) -> NodeMemory {
+    let used_bytes = keyspace.flash_used_bytes();
+    NodeMemory {
+        used_bytes,
+        limit_bytes: (used_bytes + keyspace.flash_free_bytes()).max(keyspace.has_flash().into()),
     }
 }
 

@@ -34,6 +34,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::NO_REPLICAS;
 use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
 use larder_hub::Hub;
+use larder_store::transfer::record::SPILL_LEVEL;
 use larder_store::transfer::slots::{PURGED_PER_STEP, SlotRole};
 
 /// Maximum number of empty slots in one purge step.
@@ -179,6 +180,7 @@ impl SlotOwnership {
         }
         let now_ms = self.hub.clock.wall_ms();
         self.hub.keyspace.note_table_change(now_ms);
+        self.hub.keyspace.allow_spills(table.level >= SPILL_LEVEL);
         state.most_members = state.most_members.max(table.members.len());
         self.hub.keyspace.set_node_missing(table.present().count() < state.most_members, now_ms);
         self.drop_flushed_copies(&mut state);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::save::{SaveOptions, write_snapshot_as};
+use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::rng::Rng;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
@@ -107,7 +107,7 @@ impl Link<'_> {
         };
         let sink = Prefixed { prefix: Some(format!("$EOF:{mark}\r\n")), link: self, has_begun: &has_begun };
         let options = SaveOptions { pace: SavePace::Background, node: None, progress: &progress };
-        let saved = write_snapshot_as(self.hub, sink, self.receiver.version, options)?;
+        let saved = write_snapshot(self.hub, sink, Recipient::Other(self.receiver.version), options)?;
         // A slot is left out while the node has no lease, too.
         if !needed.is_subset(&saved.slots) {
             return Err(io::Error::other("this node has not served all its slots during the snapshot"));

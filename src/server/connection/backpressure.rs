@@ -12,6 +12,7 @@
 //! replies are unsent, nothing is read from it.
 
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::Duration;
 
@@ -118,13 +119,25 @@ impl Connection {
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
         let has_admission = self.update_admission();
         self.publish_input_size();
+        let has_cold_reads = self.publish_cold_reads();
         self.use_certificate(worker);
         let limit_bytes = worker.state.config().clients_limit_bytes();
         let client = &self.guard.client;
         let is_in_handshake = self.stream.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
         let has_share = worker.hub.count_client_memory(client, limit_bytes);
-        self.must_report = has_share || has_admission || is_in_handshake;
+        self.must_report = has_share || has_admission || has_cold_reads || is_in_handshake;
+    }
+
+    /// Updates the bytes of the client's reads from the flash tier. Returns whether it has any.
+    pub(super) fn publish_cold_reads(&self) -> bool {
+        let published = &self.guard.client.cold_read_bytes;
+        // The session of a blocked client is parked, and keeps its reads.
+        if self.movable.blocked.is_none() {
+            let reads = self.movable.session.cold_reads.as_ref();
+            published.store(reads.map_or(0, |reads| reads.bytes()), Ordering::Relaxed);
+        }
+        published.load(Ordering::Relaxed) != 0
     }
 
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.

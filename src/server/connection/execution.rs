@@ -138,6 +138,10 @@ impl Connection {
                 break;
             }
         }
+        // Reads may have been started for requests that were rejected or queued.
+        if self.movable.session.cold_reads.is_some() && rest.is_empty() {
+            self.movable.session.cold_reads = None;
+        }
         self.end_execution(worker, reply, start, hard_bytes);
         self.movable.unsent = unsent;
         worker.state.stats.busy_ns.add(worker.state.last_end_ns - started_ns);
@@ -164,9 +168,13 @@ impl Connection {
     /// Starts the reads of the next requests, if one waits for the flash tier. A pipeline then waits for the disk once.
     #[cold]
     fn start_next_reads(&mut self, input: &[u8], scanned: &mut ScannedRequests, worker: &WorkerLocal) {
-        if self.movable.session.cold_reads.is_some() && scanned.scan(input, PREFETCHED_KEYS_MAX) > 0 {
+        if self.movable.session.cold_reads.is_none() {
+            return;
+        }
+        if scanned.scan(input, PREFETCHED_KEYS_MAX) > 0 {
             read_ahead(worker, &mut self.movable.session, scanned.all(input));
         }
+        self.must_report |= self.publish_cold_reads();
     }
 
     /// Scans any other input. Returns the length of a request, whose arguments the scanner then has. Otherwise it skips

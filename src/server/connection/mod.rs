@@ -14,6 +14,17 @@
 //!   without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
 //! - A request with a large value reads on only after its admission (`read_buffer`).
+//!
+//! The files are:
+//! ```text
+//! read_buffer      reads from the socket            execution    runs the complete requests
+//! batching         reads of several connections     scratch      the buffers of a worker
+//! backpressure     clients that do not read         held         replies that wait for replicas
+//! blocking         blocked clients                  offload      scripts on the script thread
+//! blocked_request  the state of a wait              gateway      replies of other nodes
+//! transfer         the move to another thread       certificate  login by a TLS certificate
+//! movable          the state that moves             error_stats  counts error replies
+//! ```
 
 mod backpressure;
 mod batching;
@@ -68,7 +79,7 @@ pub(crate) struct Connection {
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
     batched: Option<BatchedInput>,
     backpressure: Backpressure,
-    /// The client may have a share of `maxmemory-clients` or an admission, or be in its TLS handshake.
+    /// The client may have a share of `maxmemory-clients`, an admission or reads from the flash tier, or be in its TLS handshake.
     must_report: bool,
     /// The TLS handshake has yet to show whether the client's certificate names a user.
     awaits_certificate: bool,

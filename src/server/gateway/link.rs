@@ -41,7 +41,9 @@ impl Caller {
         let login = session.login.user.as_deref();
         let user = login.map_or("", |user| user.name.as_str());
         let is_restricted = login.is_some_and(|user| !user.is_unrestricted());
-        last.take_if(|last| last.user != user || last.is_restricted != is_restricted);
+        if last.as_ref().is_some_and(|last| last.user != user || last.is_restricted != is_restricted) {
+            *last = None;
+        }
         Rc::clone(last.get_or_insert_with(|| {
             let mut message = Vec::new();
             LinkMessage::Caller { user, address: &session.client.peer, is_restricted }

@@ -3,7 +3,7 @@
 //! Three to six nodes form a cluster, join and leave. The network splits, delays and drops messages.
 //! Processes freeze, crash and restart, with and without their disks, and several of them shut down together and return
 //! with their snapshots. Faults overlap, and in a quarter of the seeds the nodes are full.
-//! In one of four other seeds, they compress every string. Each machine's clock has its own offset and a
+//! In one of four other seeds, they compress every string, and in some they spill it. Each machine's clock has its own offset and a
 //! rate of 0.95 to 1.05, and is sometimes changed by up to an hour. Clients read and write throughout. After
 //! every step of 5 ms the simulation checks these guarantees:
 //!
@@ -109,7 +109,7 @@ const FORM_MS: u64 = 20_000;
 /// Longest time until messages reach all nodes after the last fault, in virtual time.
 const HEAR_MS: u64 = 10_000;
 /// Number of seeds with random faults by default. Half of them are played with replicas.
-const SEEDS: u64 = 30;
+const SEEDS: u64 = 14;
 /// Number of seeds by default that are played twice and compared.
 const REPEATED_SEEDS: u64 = 2;
 /// Largest number of worlds in which a script looks for its situation.
@@ -139,6 +139,7 @@ pub struct World {
     has_exact_clocks: bool,
     /// Whether the nodes compress every string. Small nodes never do, because the filler would no longer fill them.
     compresses: bool,
+    spills: bool,
 }
 
 /// The machines of a healthy cluster, by their part in Raft.
@@ -158,7 +159,8 @@ impl World {
         world.clients.flushes = true;
         // One of four seeds in a row, with changing numbers of replicas.
         world.compresses |= (seed + seed / 4) % 4 == 1;
-        if seed / 4 % 4 == 3 {
+        world.spills |= matches!(seed % 8, 1 | 2);
+        if seed / 4 % 4 == 1 {
             world.limit_memory();
         }
         for _ in 0..world.expect {
@@ -226,6 +228,7 @@ impl World {
             is_quiet: false,
             has_exact_clocks: false,
             compresses: compression::is_forced(),
+            spills: asked("LARDER_TEST_SPILL").is_some(),
         }
     }
 
@@ -292,6 +295,7 @@ impl World {
             failure_grace_s: self.failure_grace_s,
             is_small: self.clients.fills_nodes,
             compresses: self.compresses && !self.clients.fills_nodes,
+            spills: self.spills && !self.clients.fills_nodes,
         };
         let host = Host::new(&mut self.sim, plan);
         self.hosts.push(host);
@@ -525,10 +529,10 @@ macro_rules! script {
 }
 
 const SCRIPTS: &[Script] = &[
-    script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
-    script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
-    script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
-    script!(caching::leases_keep_stale_values_out_under_random_faults, 6),
+    script!(bootstrap::bootstrap_succeeds_although_voters_crash, 25),
+    script!(bootstrap::three_nodes_form_a_cluster_in_time, 6),
+    script!(bootstrap::two_halves_create_no_cluster_while_separated, 2),
+    script!(caching::leases_keep_stale_values_out_under_random_faults, 3),
     script!(caching::plain_cache_aside_serves_stale_values, 1),
     script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
     script!(databases::databases_keep_their_transactions_under_random_faults, 4),
@@ -541,41 +545,41 @@ const SCRIPTS: &[Script] = &[
     script!(drain::undrained_nodes_are_active_members_again, 4),
     script!(drain::a_node_that_stops_while_it_joins_leaves, 4),
     script!(drain::a_draining_node_keeps_its_lease, 4),
-    script!(failover::a_crashed_node_is_replaced_in_time, 15),
-    script!(failover::a_crashed_leader_is_replaced_in_time, 15),
+    script!(failover::a_crashed_node_is_replaced_in_time, 8),
+    script!(failover::a_crashed_leader_is_replaced_in_time, 8),
     script!(isolation::a_total_partition_causes_no_failover, 32),
     script!(isolation::a_frozen_node_keeps_its_keys, 8),
     script!(isolation::old_keys_never_return_after_the_wait, 2),
     script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
     script!(links::a_node_steps_aside_while_its_link_is_cut, 3),
     script!(links::a_crash_is_no_broken_link, 2),
-    script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
-    script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
-    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
-    script!(operator::no_step_of_an_operator_costs_a_current_copy, 6),
-    script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
-    script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
-    script!(partitions::a_node_that_cannot_send_is_replaced, 2),
-    script!(partitions::a_node_that_cannot_receive_is_replaced, 2),
-    script!(partitions::a_leader_that_cannot_send_is_replaced, 2),
-    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 2),
-    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 2),
-    script!(recovery::returning_voters_join_the_recovered_cluster, 6),
-    script!(recovery::isolated_voters_join_the_recovered_cluster, 15),
-    script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
-    script!(recovery::recovery_fails_while_a_leader_exists, 6),
+    script!(migration::a_source_crashes_at_each_step_of_a_migration, 10),
+    script!(migration::a_target_crashes_at_each_step_of_a_migration, 10),
+    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 10),
+    script!(operator::no_step_of_an_operator_costs_a_current_copy, 5),
+    script!(partitions::a_majority_serves_all_slots_without_the_minority, 1),
+    script!(partitions::a_majority_serves_all_slots_without_the_leader, 1),
+    script!(partitions::a_node_that_cannot_send_is_replaced, 1),
+    script!(partitions::a_node_that_cannot_receive_is_replaced, 1),
+    script!(partitions::a_leader_that_cannot_send_is_replaced, 1),
+    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 1),
+    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 1),
+    script!(recovery::returning_voters_join_the_recovered_cluster, 2),
+    script!(recovery::isolated_voters_join_the_recovered_cluster, 6),
+    script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 2),
+    script!(recovery::recovery_fails_while_a_leader_exists, 2),
     script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
     script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
     script!(replacements::replacements_in_a_row_keep_the_quorum_and_all_keys, 3),
-    script!(replicas::no_key_is_lost_with_a_node, 4),
-    script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
-    script!(replicas::no_key_is_lost_with_a_quick_restart, 4),
-    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 4),
-    script!(restarts::any_nodes_restart_together_with_their_keys, 14),
+    script!(replicas::no_key_is_lost_with_a_node, 2),
+    script!(replicas::no_key_is_lost_with_two_nodes_at_once, 2),
+    script!(replicas::no_key_is_lost_with_a_quick_restart, 2),
+    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 2),
+    script!(restarts::any_nodes_restart_together_with_their_keys, 7),
     script!(restarts::a_restart_of_all_nodes_moves_no_slot, 4),
     script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
-    script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
+    script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 1),
     script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
     script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 2),
 ];

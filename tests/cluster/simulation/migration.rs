@@ -239,7 +239,8 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8, has_disks: bool) -> Opt
 
 fn crash_at_a_step(seed: u64, role: Role) {
     let (step, replicas) = case_of(seed, &CASES);
-    let has_disks = case_of(seed / CASES.len() as u64, &[false, true]);
+    // Ten seeds in a row have each case, and twenty have each with and without disks.
+    let has_disks = case_of(seed / 2, &[false, true]);
     let Outcome { unserved_ms, lost } = find_world(seed, |seed| play(seed, role, step, replicas, has_disks));
     println!("{role:?} crashes, {step:?}, {replicas} replicas: {unserved_ms} ms unserved, {lost} keys lost");
     // The slowest clock measures the wait.

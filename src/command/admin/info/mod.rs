@@ -2,6 +2,12 @@
 //!
 //! redis-cli takes the first occurrence of a field name in the whole text. `used_memory:` therefore precedes
 //! similar names, and no value may contain the name of another field.
+//!
+//! - `sections`: most sections, one function each
+//! - `persistence`: the sections Persistence and Replication
+//! - `larder`: the load and the memory of workers and shards
+//! - `health`: the verdict on this server or its cluster
+//! - `sentinel`: INFO on the Sentinel port
 
 mod health;
 mod larder;

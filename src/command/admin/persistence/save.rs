@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .arity(-1)
         .flags(ADMIN | NOSCRIPT | NO_MULTI)
         .group(CommandGroup::Server)
-        .since("7.4.0")
+        .since("1.0.0")
         .complexity("O(1).")
         .summary("Replaces the running program by the one that is installed now, and keeps the keys. Only in Larder.")
         .args(&[Arg::flag("force", "FORCE").optional()])

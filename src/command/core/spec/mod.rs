@@ -37,6 +37,12 @@
 //! HELP.
 //!
 //! This module never looks at a request: `keys` and `registry` apply a spec to arguments.
+//!
+//! - `builder`: the methods of a row, and their checks
+//! - `flags`, `category`: command flags and ACL categories
+//! - `key_spec`: the positions of keys, and their flags
+//! - `arg`: the tree of arguments, for the documentation
+//! - `rules`: how transactions, the gateway, replication and the flash tier treat a command
 
 pub mod arg;
 mod builder;

@@ -30,6 +30,7 @@ use crate::rpc::client::RpcClient;
 use crate::rpc::message::{self, CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
 use crate::slots::followed::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
+use crate::task_yield::FlashAllowance;
 use crate::transport::frame::PeerHello;
 use crate::transport::peer_error::PeerError;
 use larder_base::lock::Mutex;
@@ -117,6 +118,7 @@ struct Copies {
     first_missing: u64,
     /// End of the requests for free memory, on the monotonic clock.
     pressure_until_ns: u64,
+    flash_allowance: Arc<FlashAllowance>,
 }
 
 /// Reason to end a stream; `None` if this node has lost keys.
@@ -463,7 +465,7 @@ impl ReplicaReceiver {
             primary.has_responded.notify_one();
             if is_refused {
                 // The lock of the copies is free, so the next stream may have its queue in place already.
-                primary.queue.lock().take_if(|queue| queue.stream == stream);
+                drop(primary.queue.lock().take_if(|queue| queue.stream == stream));
                 return self.end_idle_copies(&primary, stream).await;
             }
         }
@@ -532,8 +534,12 @@ impl ReplicaReceiver {
             }
             self.collect_units(copies, message, &mut units)?;
         }
-        let applier =
-            Applier { hub: Arc::clone(&self.hub), ownership: Arc::clone(&self.ownership), primary: from };
+        let applier = Applier {
+            hub: Arc::clone(&self.hub),
+            ownership: Arc::clone(&self.ownership),
+            primary: from,
+            flash_allowance: Arc::clone(&copies.flash_allowance),
+        };
         let mut result = Ok(());
         for outcome in applier.apply(self.rpc.pool().threads(), units).await {
             // Each group has made progress of its own, which the next stream must not repeat.

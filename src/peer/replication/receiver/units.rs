@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use crate::replication::blocks;
 use crate::slots::claim::Claim;
 use crate::slots::ownership::SlotOwnership;
-use crate::task_yield::{run_blocking, wait_for_shards, wait_for_training, yield_to_others};
+use crate::task_yield::{FlashAllowance, run_blocking, wait_for_shards, wait_for_training, yield_to_others};
 use crate::transport::threads::{NodeThreads, task_result};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
@@ -61,6 +61,7 @@ pub(super) struct Applier {
     pub hub: Arc<Hub>,
     pub ownership: Arc<SlotOwnership>,
     pub primary: NodeId,
+    pub flash_allowance: Arc<FlashAllowance>,
 }
 
 impl Applier {
@@ -128,7 +129,7 @@ impl Applier {
         let mut import = SlotImport::of_hidden(slots.iter());
         import.set_clock_offset(unit.sent_ms, unit.received_ms);
         let shards = keyspace.shard_map().shards_of(slots.iter());
-        wait_for_training(keyspace).await;
+        self.wait_for_room().await;
         wait_for_shards(keyspace, shards).await;
         let is_split = unit.chunks.len() > 1;
         let mut in_steps = None;
@@ -152,7 +153,7 @@ impl Applier {
             }
             let mut records = Bytes::from(records);
             while !records.is_empty() {
-                wait_for_training(keyspace).await;
+                self.wait_for_room().await;
                 let done = self.apply_step(&mut import, &records).await.map_err(UnitError::Import)?;
                 records.advance(done.min(records.len()));
                 if pace.step().await {
@@ -161,6 +162,12 @@ impl Applier {
             }
         }
         Ok(import.take_lost_keys())
+    }
+
+    /// Waits while the next records would cost values that a training or the flash tier is about to save.
+    async fn wait_for_room(&self) {
+        wait_for_training(&self.hub.keyspace).await;
+        self.flash_allowance.wait(&self.hub).await;
     }
 
     /// Applies the first records, and returns their length. A long step runs on another thread.

@@ -189,9 +189,11 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     fn add_by_value(&mut self, key: &[u8]) {
-        self.by_value.take_if(|hashes| hashes.len() >= BY_VALUE_MAX);
-        if let Some(hashes) = &mut self.by_value {
+        let Some(hashes) = &mut self.by_value else { return };
+        if hashes.len() < BY_VALUE_MAX {
             hashes.insert(self.hasher.hash_one(key));
+        } else {
+            self.by_value = None;
         }
     }
 

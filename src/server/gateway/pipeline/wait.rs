@@ -15,7 +15,9 @@ impl Pipeline {
         let table_version = self.view.as_ref().map_or(0, |view| view.table.version);
         let Some(gateway) = session.gateway_mut() else { return };
         // A WAIT has covered the earlier writes, so the next one is only about those from here on.
-        gateway.forwarded_writes.take_if(|known| known.is_awaited);
+        if gateway.forwarded_writes.as_ref().is_some_and(|known| known.is_awaited) {
+            gateway.forwarded_writes = None;
+        }
         for part in &request.parts {
             let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| (slot.number(), slot.number()));
             let first = ForwardedWrites { table_version, slots, is_awaited: false };
