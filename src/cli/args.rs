@@ -1,4 +1,6 @@
 //! The subcommands and their flags. The comments on variants and fields are the help texts.
+//!
+//! Those of `larder cluster` are in `cluster/mod.rs`, beside their code.
 
 use std::path::PathBuf;
 

@@ -13,7 +13,9 @@ impl Hub {
             true => self.cluster_health(),
             false => Health::new(Verdict::Ok, "the server serves all keys", ""),
         };
-        match self.own_problem(if self.cluster.is_enabled() { "this node" } else { "the server" }) {
+        // A client of a load balancer does not know which node has answered.
+        let subject = if self.cluster.is_enabled() { self.node_name() } else { "the server".to_owned() };
+        match self.own_problem(&subject) {
             // A node that is loading cannot judge its cluster. Otherwise the cluster's problem matters more.
             Some(own) if own.verdict == Verdict::Down || whole.verdict == Verdict::Ok => {
                 Health { survivable_failures: whole.survivable_failures, ..own }
@@ -88,7 +90,7 @@ impl Hub {
                 Trouble::Failing(error) => (format!("has errors ({error})"), "check the disk"),
                 Trouble::Off(error) => (
                     format!("is off after repeated errors ({error})"),
-                    "check the disk, and restart the server",
+                    "check the disk, and restart its server",
                 ),
             };
             return degraded(format!("the flash disk of {subject} {state}"), next_step);

@@ -1,7 +1,7 @@
 //! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas`, `move-database`, `config` and `wait`: cluster
 //! administration through the nodes' client ports. A gateway port names the client port of its node.
 //!
-//! Flags name one node, which lists the others.
+//! Flags name one node, which lists the others. Most subcommands send a CLUSTER command, whose handler is in `src/command/cluster`.
 //!
 //! - `status`: `larder cluster status`
 //! - `wait`: whether the last step is complete

@@ -35,6 +35,8 @@ pub struct Overview {
     /// The sum of all nodes.
     #[serde(default)]
     pub compression: CompressionEffect,
+    /// The sum of the nodes that have a flash tier; `None` if there are none. `read_us` is that of the slowest node.
+    pub flash: Option<FlashUse>,
     /// Loads from the source of the data that GUARD and GETLEASE have saved since the start of the nodes.
     pub saved_loads: u64,
     /// The last minutes, in steps of a second.
@@ -109,6 +111,26 @@ pub struct CompressionEffect {
     pub saved_bytes: u64,
     /// The CPU time of the last seconds, as a share of one core.
     pub cores: f64,
+}
+
+/// The fill, the reads and the wear of the flash tier, on a node or on all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct FlashUse {
+    /// The size of the file.
+    pub size_bytes: u64,
+    /// The stored length of its values. It is not a part of [`Load::used_bytes`].
+    pub used_bytes: u64,
+    /// The part of [`Load::hits`] that comes from the tier. The rest is from memory.
+    pub hits: f64,
+    /// The mean duration of a read from the disk in the last seconds; 0 without reads.
+    pub read_us: u64,
+    /// Since the start of the node.
+    pub written_bytes: u64,
+    /// The bytes that may be written in a day.
+    pub budget_bytes: u64,
+    pub budget_left_bytes: u64,
+    /// Whether the disk has errors or is stalled, or the tier is off.
+    pub is_failing: bool,
 }
 
 /// Numbers for consecutive steps of time, the oldest first. All columns have the same length, which is shorter while
@@ -190,6 +212,8 @@ pub struct NodeRow {
     pub load: Option<Load>,
     #[serde(default)]
     pub compression: CompressionEffect,
+    /// `None` without a flash tier, and if the node does not answer.
+    pub flash: Option<FlashUse>,
 }
 
 /// Consecutive hash slots with the same owner and target. Nodes are positions in [`Overview::nodes`].
@@ -300,7 +324,8 @@ pub struct Check {
 /// The worth of more or less memory, and suggested rules.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Advice {
-    /// From a quarter to four times the present limit, ascending; empty until the nodes have seen enough reads.
+    /// From a quarter to four times the present limit, ascending; empty until the nodes have seen enough reads, and
+    /// with a flash tier.
     pub curve: Vec<CurvePoint>,
     /// The curve in complete sentences, or the reason why there is none yet. The gain of compression follows if that is off.
     pub sentences: Vec<String>,

@@ -134,7 +134,7 @@ catalog! {
             |now| now.flash.stubs.record_bytes;
         Gauge "larder_flash_values" []
             "Keys whose values are on the flash tier."
-            |now| now.flash.stubs.values;
+            |now| now.flash.stubs.disk_values();
         Counter "larder_flash_hits_total" []
             "Values that commands have brought back from the flash tier. All other hits are from memory."
             |now| now.flash.hits;
@@ -159,6 +159,9 @@ catalog! {
         Gauge "larder_flash_budget_left_bytes" []
             "The part of that budget that is left."
             |now| now.flash.disk.budget_left_bytes;
+        Gauge "larder_flash_failing" []
+            "Whether the flash disk has errors or is stalled, or the tier is off: 1 or 0."
+            |now| now.flash.disk.trouble.is_some();
         Counter "larder_flash_errors_total" ["operation"]
             "Failed writes of the flash disk, and reads that have failed or returned damaged bytes."
             |now| by_label([("read", now.flash.disk.read_errors), ("write", now.flash.disk.write_errors)]);
@@ -441,6 +444,9 @@ catalog! {
         Gauge "larder_cluster_members" []
             "Nodes in the slot table, also those that are down (cluster nodes only, like all metrics below)."
             |now| now.view.table.members.len();
+        Gauge "larder_flash_lost_copies" []
+            "Values that primaries have on their flash tiers, and that this replica lacks. A failover would evict them."
+            |now| now.hub.keyspace.lost_copies();
         Gauge "larder_cluster_members_down" []
             "Nodes that the slot table lists as failed or stopped."
             |now| now.view.table.members.len() - now.view.table.present().count();

@@ -372,7 +372,8 @@ mod tests {
         });
         let overview: OverviewSource = Arc::new(|_| Box::pin(async { Ok("{}".into()) }));
         let local = BindAddress::parse("127.0.0.1").expect("an address");
-        let bound = listener::bind_one(local, 0, 16).expect("a free port").expect("loopback exists");
+        // A client that finds the backlog full tries again only after a second.
+        let bound = listener::bind_one(local, 0, 1024).expect("a free port").expect("loopback exists");
         let http = HttpServer::spawn(
             vec![bound],
             HttpSources { metrics: page, overview, readiness: ready, tls: Arc::new(|| None) },

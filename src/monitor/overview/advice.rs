@@ -43,6 +43,13 @@ pub(crate) fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: 
     Advice { curve: curve.into(), sentences, rules, ..Advice::default() }
 }
 
+/// The advice if a node has a flash tier. The simulations lack the tier, so their curve would count its hits as misses.
+pub(crate) fn advise_with_flash(prefixes: &[PrefixRow]) -> Advice {
+    let sentence = "There is no prediction of the hit ratio with a flash tier. More memory would mainly turn hits from \
+        the disk into hits from memory.";
+    Advice { sentences: vec![sentence.to_owned()], rules: suggest_rules(prefixes), ..Advice::default() }
+}
+
 /// The sentences for an advice without a curve: how full the cache is, and how many reads it has had. `total` and `hour`
 /// are those of all nodes.
 pub(crate) fn describe_use(total: &Load, hour: &Series) -> Vec<String> {

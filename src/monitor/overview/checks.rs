@@ -46,7 +46,22 @@ pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
     if config.dir.is_empty() || !config.saves_unasked() {
         return None;
     }
-    Some(DiskRoom { needed_bytes: hub.keyspace.plain_bytes(), free_bytes: hub.free_disk_bytes()? })
+    // The snapshot of a shutdown has only the stubs, so a disk that gets no others needs no room for the tier's values.
+    let has_saved = {
+        let save = &hub.persistence.status().save;
+        save.succeeded_ms != 0 || save.error.is_some()
+    };
+    let cold_bytes = if has_saved || !config.save.0.is_empty() { cold_plain_bytes(hub) } else { 0 };
+    let needed_bytes = hub.keyspace.plain_bytes().saturating_add(cold_bytes);
+    Some(DiskRoom { needed_bytes, free_bytes: hub.free_disk_bytes()? })
+}
+
+/// An estimate of the plain length of the values on the flash tier. It assumes that they have shrunk like those in memory.
+fn cold_plain_bytes(hub: &Hub) -> u64 {
+    let Some(tier) = hub.keyspace.flash_stats() else { return 0 };
+    let hot_bytes = hub.keyspace.used_bytes().saturating_sub(tier.stubs.memory_bytes + tier.buffer_bytes);
+    let saved_bytes = hub.keyspace.compression_stats().saved_bytes();
+    (tier.stubs.record_bytes as f64 * (1.0 + saved_bytes as f64 / hot_bytes.max(1) as f64)) as u64
 }
 
 fn shared_settings(config: &Config) -> BTreeMap<String, String> {
@@ -189,8 +204,8 @@ fn check_disks(nodes: &[CheckedNode<'_>]) -> Option<Check> {
     if spare_bytes(&disk) >= 0 {
         return Some(passed("Disk", finding));
     }
-    let next_step = "Enlarge the disk of dir, or lower maxmemory; a snapshot has the plain values, and the last one \
-        stays until the next is complete";
+    let next_step = "Enlarge the disk of dir, or lower maxmemory; a snapshot has the plain values, also those on \
+        a flash tier, and the last one stays until the next is complete";
     Some(failed("Disk", finding, next_step.to_owned()))
 }
 
@@ -305,6 +320,8 @@ mod tests {
             ("unixsocket", "/hidden"),
             ("port", "7000"),
             ("maxmemory", "1gb"),
+            ("flash-size", "8gb"),
+            ("flash-daily-writes", "1gb"),
         ]);
         assert_eq!(own, configured(&[]));
     }

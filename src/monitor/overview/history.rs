@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use crate::overview::flash::FlashReadings;
 use larder_hub::Hub;
 use larder_hub::overview::model::{Load, Series};
 use larder_hub::stats::histogram::Distribution;
@@ -19,7 +20,7 @@ pub(crate) struct Resolution {
 pub(crate) const RECENT: Resolution = Resolution { step_ms: 1_000, steps_max: 300 };
 pub(crate) const HOUR: Resolution = Resolution { step_ms: 10_000, steps_max: 360 };
 /// Steps of [`RECENT`] of which the present rates are the mean.
-const PRESENT_STEPS: usize = 3;
+pub(crate) const PRESENT_STEPS: usize = 3;
 /// Readings of the CPU time of compression, a second apart, from which its present cost follows.
 const CPU_READINGS_MAX: usize = 11;
 /// A sum ends with the last step that all nodes have, but waits for no node that lags by more steps than this.
@@ -49,6 +50,7 @@ pub(crate) struct History {
     evictions: u64,
     /// The oldest first.
     compression: VecDeque<CpuReading>,
+    pub flash: FlashReadings,
 }
 
 impl History {
@@ -59,6 +61,7 @@ impl History {
             hour: Recorder::new(HOUR, now_ms),
             evictions: 0,
             compression: VecDeque::new(),
+            flash: FlashReadings::default(),
         }
     }
 
@@ -92,6 +95,7 @@ impl History {
         }
         let cpu_ns = hub.keyspace.compression_stats().cpu_ns;
         self.compression.push_back(CpuReading { at_ns: hub.clock.mono_ns(), cpu_ns });
+        self.flash.record(hub);
     }
 
     /// The CPU time of compression in the last seconds, as a share of one core.

@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::overview::advice::{advise, describe_use};
+use crate::overview::advice::{advise, advise_with_flash, describe_use};
 use crate::overview::checks::{self, CheckedNode};
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
-use crate::overview::{gain, waits};
+use crate::overview::{flash, gain, waits};
 use larder_cluster::forecast::Obstacle;
 use larder_cluster::health::{Health, Verdict};
 use larder_cluster::id::NodeId;
@@ -74,6 +74,11 @@ impl Reports {
             .map(|report| CheckedNode { name: &report.name, setup: &report.setup, disk: report.storage.disk })
             .collect();
         let health = worst_health(&view.health, &current);
+        let flash = current.iter().filter_map(|report| report.storage.flash).reduce(flash::sum);
+        let advice = match flash {
+            Some(_) => advise_with_flash(&prefixes),
+            None => advise(current.iter().map(|report| &report.usage.curve), &prefixes),
+        };
         let mut overview = Overview {
             at_ms: view.now_ms,
             source: current.first().map(|own| own.name.clone()).unwrap_or_default(),
@@ -87,6 +92,7 @@ impl Reports {
             has_names: true,
             total: total_load(&current),
             compression: total_compression(&current),
+            flash,
             saved_loads: current.iter().map(|report| report.saved_loads).fold(0, u64::saturating_add),
             recent: sum_series(RECENT, |report| &report.recent),
             hour: sum_series(HOUR, |report| &report.hour),
@@ -99,13 +105,13 @@ impl Reports {
             slow_commands: greatest(&current, |report| &report.slow_commands, |command| command.at_ms),
             clients: greatest(&current, |report| &report.clients, |client| client.per_second),
             checks: checks::run(&checked, view.table, view.now_ms),
-            advice: advise(current.iter().map(|report| &report.usage.curve), &prefixes),
+            advice,
             prefixes,
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
         overview.checks.splice(..0, checks::check_losses(&overview.events, view.now_ms));
         waits::add_advice(&mut overview.advice, &overview.waits);
-        if overview.advice.curve.is_empty() {
+        if overview.advice.curve.is_empty() && flash.is_none() {
             overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
         }
         gain::add_advice(&mut overview.advice, current.iter().map(|report| report.storage.gain));

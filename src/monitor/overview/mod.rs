@@ -7,11 +7,13 @@
 //! - `merge`: the overview from all reports, with the rows of the `nodes`
 //! - `checks`: checks of the setup
 //! - `advice`: the worth of more or less memory, and suggested rules
+//! - `flash`: the fill, the reads and the wear of the flash tier
 //! - `gain`: the memory that compression would save where it is off
 //! - `waits`: the waits in vain under GUARD, and the advice on them
 
 mod advice;
 mod checks;
+mod flash;
 mod gain;
 mod history;
 mod merge;

@@ -1,4 +1,4 @@
-// The nodes, and the map of the slots with their migrations. A node has the same colour in both.
+// The nodes, their flash tiers, and the map of the slots with their migrations. A node has the same colour in all.
 
 import { byId, element, renderPanel } from "./dom.js";
 import { NO_VALUE, count, counted, elapsed, hitRatio, latency, percent, short, size, sum } from "./format.js";
@@ -83,12 +83,48 @@ function state(node, nowMs) {
 function memory({ used_bytes, limit_bytes }, { compression: { saved_bytes } }) {
   const holds = saved_bytes > 0 && element("small", {}, `holds ${size(used_bytes + saved_bytes)}`);
   if (limit_bytes === 0) return [size(used_bytes), holds];
-  return [
-    size(used_bytes),
-    element("span.quiet", {}, ` of ${size(limit_bytes)}`),
-    bar(used_bytes / limit_bytes),
-    holds,
+  return [gauge(used_bytes, limit_bytes), holds];
+}
+
+const gauge = (bytes, limitBytes) => [
+  size(bytes),
+  element("span.quiet", {}, ` of ${size(limitBytes)}`),
+  bar(bytes / limitBytes),
+];
+
+// Needs the colours of `showNodes`.
+export function showFlash({ nodes, total, flash }) {
+  byId("flash").hidden = !flash;
+  if (!flash) return;
+  const rows = nodes.filter((node) => node.flash).map((node) => ({ ...node, title: label(node) }));
+  // The hits from memory of this row include the nodes without a tier.
+  if (nodes.length > 1) rows.push({ title: "all nodes", load: total, flash: { ...flash, is_failing: false } });
+  const name = ({ title, flash }) => [title, flash.is_failing && element("small.condition", {}, "failing")];
+  const wear = ({ flash }) => [
+    gauge(flash.budget_bytes - flash.budget_left_bytes, flash.budget_bytes),
+    element("small", {}, `${size(flash.written_bytes)} written in all`),
   ];
+  const columns = [
+    { title: "Name", class: "identity", cell: name },
+    { title: "File", class: "gauge", cell: ({ flash }) => gauge(flash.used_bytes, flash.size_bytes) },
+    {
+      title: "Memory hits/s",
+      class: "number optional",
+      cell: ({ load, flash }) => short(Math.max(load.hits - flash.hits, 0)),
+    },
+    { title: "Disk hits/s", class: "number optional", cell: ({ flash }) => short(flash.hits) },
+    {
+      title: "Disk read",
+      class: "number optional",
+      cell: ({ flash }) => (flash.read_us > 0 ? latency(flash.read_us) : NO_VALUE),
+    },
+    { title: "Budget spent", class: "gauge", cell: wear },
+  ];
+  renderPanel(
+    "flash",
+    heading("Flash tier"),
+    table(columns, rows, ({ flash }) => ({ class: flash.is_failing && "warning" })),
+  );
 }
 
 // Needs the colours of `showNodes`.

@@ -51,13 +51,16 @@ function showBanner({ word, tone }, sentence, details, figures) {
   render(byId("verdict"), element("div", {}, headline, details), figures);
 }
 
-function notes({ is_cluster, health, survivable_failures, stop_obstacle, checks, total, compression }) {
+function notes(overview) {
+  const { is_cluster, health, survivable_failures, stop_obstacle, checks } = overview;
+  const { total, compression, flash } = overview;
   const sentences = [];
   if (compression.saved_bytes > 0) {
     const plain = size(total.used_bytes + compression.saved_bytes);
-    sentences.push(`The cache holds ${plain} in ${size(total.used_bytes)}. `);
+    sentences.push(`${flash ? "Memory" : "The cache"} holds ${plain} in ${size(total.used_bytes)}. `);
     sentences.push(`Compression takes ${percent(compression.cores)} of a core. `);
   }
+  if (flash) sentences.push(`The flash tier has ${size(flash.used_bytes)} of values. `);
   if (is_cluster && health !== "down") {
     const failures =
       survivable_failures > 0 ? counted(survivable_failures, "more failure") : "no further failure";
