@@ -3,8 +3,10 @@
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 
-use super::{Disk, KEYS, VALUE_BYTES, fill_buffer, health, keys, value, verify, write};
+use super::{Disk, EAGER, KEYS, VALUE_BYTES, fill_buffer, health, keys, value, verify, write};
+use crate::support::client::Client;
 use crate::support::documents::{count, info};
+use crate::support::frame::Frame;
 use crate::support::server::wait_until;
 
 /// The file's header, which the first record follows.
@@ -12,6 +14,13 @@ const HEADER_BYTES: usize = 4096;
 
 fn open(disk: &Disk) -> File {
     OpenOptions::new().read(true).write(true).open(disk.file()).expect("the flash file")
+}
+
+/// Waits until another client waits for a stalled disk, or its read has timed out.
+fn wait_until_reading(client: &mut Client) {
+    wait_until("the client waits, or has its reply", || {
+        count(client, "blocked_clients") == 1 || count(client, "evicted_keys") > 0
+    });
 }
 
 #[test]
@@ -44,6 +53,35 @@ fn a_truncated_file_costs_the_keys_beyond_its_end() {
 }
 
 #[test]
+fn damage_between_two_runs_costs_only_its_keys() {
+    let disk = Disk::new();
+    let (mut server, _) = disk.with_cold_keys(&[]);
+    assert!(server.terminate().success(), "{}", server.output());
+    let file = open(&disk);
+    file.write_all_at(b"?", (HEADER_BYTES + 3 * VALUE_BYTES) as u64).expect("a write");
+    file.set_len(40 * 4096).expect("a shorter file");
+    file.sync_all().expect("a sync");
+    let (_server, mut client) = disk.start(EAGER);
+    let intact = (39 * 4096) / VALUE_BYTES - 1;
+    assert_eq!((verify(&mut client, "key:", 0..KEYS), keys(&mut client)), (intact, intact));
+}
+
+#[test]
+fn an_unreadable_value_is_an_eviction_for_leases_watchers_and_tracking_clients() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&[]);
+    let mut watcher = server.connect().hello3();
+    watcher.check_all("CLIENT TRACKING ON => OK\nEXISTS key:1 => 1\nWATCH key:1 => OK");
+    assert_eq!(client.line("GETLEASE key:0").items()[1].text(), value(0));
+    client.check("DEBUG FLASH-FAULT ERRORS", "OK");
+    let miss = client.line("GETLEASE key:1");
+    assert_eq!(miss.items()[..2], [Frame::Bulk(b"miss".to_vec()), Frame::Null]);
+    assert_eq!(watcher.receive().to_string(), r#">["invalidate", ["key:1"]]"#);
+    watcher.check_all("MULTI => OK\nPING => QUEUED\nEXEC => nil");
+    client.check(&format!("SET key:1 new LEASE {}", miss.items()[2].text()), "OK");
+}
+
+#[test]
 fn repeated_errors_turn_the_tier_off_and_cost_no_pinned_key() {
     let disk = Disk::new();
     let (mut server, mut client) = disk.with_cold_keys(&["--prefix-rule", "pinned: EVICT no"]);
@@ -58,7 +96,7 @@ fn repeated_errors_turn_the_tier_off_and_cost_no_pinned_key() {
 
     write(&mut client, "later:", 0..10);
     assert!(server.terminate().success(), "{}", server.output());
-    let (_server, mut client) = disk.start(super::EAGER);
+    let (_server, mut client) = disk.start(EAGER);
     assert_eq!(verify(&mut client, "pinned:", 0..10) + verify(&mut client, "later:", 0..10), 20);
 }
 
@@ -108,12 +146,26 @@ fn a_read_does_not_bring_back_a_value_that_was_deleted_during_it() {
     client.check("DEBUG FLASH-FAULT STALL", "OK");
     let mut waiting = server.connect();
     waiting.send_line("MGET key:0 key:1");
-    wait_until("the client waits, or has its reply", || {
-        count(&mut client, "blocked_clients") == 1 || count(&mut client, "evicted_keys") > 0
-    });
+    wait_until_reading(&mut client);
     client.line("DEL key:0");
     client.check_all("SET key:1 new => OK\nDEBUG FLASH-FAULT NONE => OK");
     let reply = waiting.reply().to_string();
     assert!(!reply.contains(&value(0)[..16]) && !reply.contains(&value(1)[..16]), "{reply}");
     client.check("MGET key:0 key:1", "[nil, \"new\"]");
+}
+
+#[test]
+fn a_read_does_not_outlast_an_expiry_a_purge_or_a_flush() {
+    for removal in ["DEBUG ADVANCE-CLOCK 1000000", "PURGE PREFIX key:0", "FLUSHALL"] {
+        let disk = Disk::new();
+        let (server, mut client) = disk.with_cold_keys(&[]);
+        client.check_all("EXPIRE key:0 1000 => 1\nDEBUG FLASH-FAULT STALL => OK");
+        let mut waiting = server.connect();
+        waiting.send_line("GET key:0");
+        wait_until_reading(&mut client);
+        assert!(!client.line(removal).is_error(), "{removal}");
+        client.check("DEBUG FLASH-FAULT NONE", "OK");
+        waiting.expect("nil");
+        client.check("EXISTS key:0", "0");
+    }
 }

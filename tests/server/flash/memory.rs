@@ -2,8 +2,8 @@
 
 use super::{Disk, KEYS, VALUE_BYTES, keys, value, verify, write};
 use crate::support::client::{Client, encode};
-use crate::support::documents::count;
-use crate::support::server::wait_until;
+use crate::support::documents::{count, info};
+use crate::support::server::{Server, wait_until};
 
 const LIMIT_BYTES: usize = 2 << 20;
 const FILE_BYTES: usize = 8 << 20;
@@ -11,6 +11,15 @@ pub(super) const SMALL: &[&str] =
     &["--maxmemory", "2mb", "--flash-size", "8mb", "--flash-daily-writes", "1gb", "--threads", "2"];
 /// Keys between two looks at the disk's progress. The write buffers hold three times as many.
 const STEP: usize = 30;
+/// Keys that need about three times the memory of a [`SMALL`] server, and fit with its file.
+pub(super) const LOADED_KEYS: usize = 3000;
+
+/// Leaves a snapshot with the values of [`LOADED_KEYS`].
+pub(super) fn save_whole_values(disk: &Disk) {
+    let (_server, mut client) = disk.start(&["--flash-size", "0"]);
+    write(&mut client, "key:", 0..LOADED_KEYS);
+    client.check("SAVE", "OK");
+}
 
 /// Writes keys from number 0 on, at the pace of the disk, until the server has spilled `bytes`. Returns their number.
 pub(super) fn fill(client: &mut Client, bytes: usize) -> usize {
@@ -50,6 +59,34 @@ fn a_full_cache_fills_its_file_and_drops_the_oldest_values() {
     assert!(missing <= count(&mut client, "flash_refused_values"), "{missing} keys are missing");
     assert_eq!(verify(&mut client, "pinned:", 0..50), 50);
     assert_eq!(count(&mut client, "flash_unreadable_values"), 0);
+}
+
+#[test]
+fn the_threads_of_a_load_wait_for_the_disk_in_turn() {
+    let disk = Disk::new();
+    save_whole_values(&disk);
+    let (server, mut client) = disk.start(&["--maxmemory", "2mb", "--flash-size", "8mb", "--threads", "4"]);
+    assert!(keys(&mut client) * 100 >= LOADED_KEYS * 99, "{}", server.output());
+}
+
+#[test]
+fn the_replication_of_a_redis_waits_for_the_disk() {
+    let Some(redis) = Server::start_redis(&["--repl-diskless-sync-delay", "0"]) else { return };
+    let mut primary = redis.connect();
+    write(&mut primary, "key:", 0..LOADED_KEYS / 2);
+    let disk = Disk::new();
+    let (server, mut client) = disk.start(SMALL);
+    client.check(&format!("REPLICAOF 127.0.0.1 {}", redis.port()), "OK");
+    let check_link = || assert!(!server.output().contains("has stopped"), "{}", server.output());
+    wait_until("the replica has the snapshot", || {
+        check_link();
+        info(&mut client, "master_link_status") == "up"
+    });
+    write(&mut primary, "key:", LOADED_KEYS / 2..LOADED_KEYS);
+    wait_until("the replica has the later writes", || {
+        check_link();
+        keys(&mut client) == LOADED_KEYS
+    });
 }
 
 #[test]
@@ -151,4 +188,47 @@ fn values_return_to_memory_when_their_keys_become_protected() {
     wait_for_stubs(&mut client, 0);
     client.check("DEBUG FLASH-FAULT ERRORS", "OK");
     assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
+}
+
+#[test]
+fn reads_count_as_the_memory_of_their_client() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&[]);
+    let mut reader = server.connect();
+    let read_bytes = KEYS * VALUE_BYTES;
+    client.check("DEBUG FLASH-FAULT STALL", "OK");
+    // GET waits, so the reads of MGET start with its own. The client keeps them during BLPOP, however long that takes.
+    reader.send_raw(&[encode(&["GET", "key:0"]), encode(&["BLPOP", "list", "0"]), mget_of_all()].concat());
+    wait_until("the reads count", || largest_client_bytes(&mut client) >= read_bytes);
+    client.check_all("DEBUG FLASH-FAULT NONE => OK\nRPUSH list element => 1");
+    for _ in 0..3 {
+        assert!(!reader.reply().is_error());
+    }
+    wait_until("the reads are released", || largest_client_bytes(&mut client) < read_bytes / 2);
+}
+
+#[test]
+fn a_client_with_too_many_reads_is_evicted() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&[]);
+    client.check_all("CONFIG SET maxmemory-clients 150kb => OK\nDEBUG FLASH-FAULT STALL => OK");
+    let mut reader = server.connect();
+    reader.send_raw(&mget_of_all());
+    // Without its eviction, the client would get a short reply after the timeout of the reads.
+    assert!(reader.try_receive().is_err());
+    assert_eq!(count(&mut client, "evicted_clients"), 1);
+}
+
+/// The highest `tot-mem` of CLIENT LIST.
+fn largest_client_bytes(client: &mut Client) -> usize {
+    let list = client.line("CLIENT LIST").text();
+    let sizes =
+        list.split_whitespace().filter_map(|pair| pair.strip_prefix("tot-mem=")?.parse::<usize>().ok());
+    sizes.max().expect("a client")
+}
+
+fn mget_of_all() -> Vec<u8> {
+    let mut request = vec!["MGET".to_owned()];
+    request.extend((0..KEYS).map(|number| format!("key:{number}")));
+    encode(&request)
 }

@@ -4,13 +4,17 @@
 //! therefore use `debug-spill-all`, with less data than the write buffers hold.
 //!
 //! - `commands`: replies, and the reads that they take
+//! - `crashes`: SIGKILL at random moments
 //! - `faults`: disks that fail, stall or return other bytes
 //! - `memory`: full caches, and the keys that stay in memory
+//! - `overview`: the tier as operators see it
 //! - `restarts`: snapshots, restarts, upgrades, and files that cannot be used
 
 mod commands;
+mod crashes;
 mod faults;
 mod memory;
+mod overview;
 mod restarts;
 
 use std::ops::Range;

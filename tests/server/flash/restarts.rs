@@ -68,14 +68,18 @@ fn compressed_values_keep_their_dictionaries_over_a_restart() {
 
 #[test]
 fn an_upgrade_in_place_keeps_the_tier() {
-    let disk = Disk::new();
-    let (server, _) = disk.with_cold_keys(&[]);
-    server.signal("USR2");
-    wait_until("the upgrade ends", || server.output().matches("ready to serve").count() == 2);
-    let mut client = server.connect();
-    wait_until("the snapshot is loaded", || info(&mut client, "loading") == "0");
-    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS, "{}", server.output());
-    assert_eq!(count(&mut client, "flash_disk_reads"), KEYS);
+    // Without `dir`, the snapshot stays in memory.
+    for flag in ["--dir", "--flash-dir"] {
+        let disk = Disk::new();
+        let server = Server::start(&[EAGER, &[flag, disk.path()]].concat());
+        write(&mut server.connect(), "key:", 0..KEYS);
+        server.signal("USR2");
+        wait_until("the upgrade ends", || server.output().matches("ready to serve").count() == 2);
+        let mut client = server.connect();
+        wait_until("the snapshot is loaded", || info(&mut client, "loading") == "0");
+        assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS, "{}", server.output());
+        assert_eq!(count(&mut client, "flash_disk_reads"), KEYS);
+    }
 }
 
 #[test]
@@ -184,10 +188,10 @@ fn a_file_that_cannot_be_used_ends_the_start() {
 }
 
 #[test]
-fn a_tier_needs_a_directory_and_a_single_server() {
+fn a_tier_needs_a_directory() {
     let error =
         |flags: &[&str]| served(&[&["--flash-size", "1gb"], flags].concat(), &[]).err().unwrap_or_default();
     assert!(error(&[]).contains("requires dir or flash-dir"));
-    assert!(error(&["--dir", "data", "--cluster-enabled", "yes"]).contains("a cluster node cannot have"));
+    assert_eq!(error(&["--dir", "data", "--cluster-enabled", "yes"]), "");
     assert_eq!(error(&["--flash-dir", "data"]), "");
 }

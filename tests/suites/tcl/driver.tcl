@@ -65,6 +65,8 @@ proc start_server {options args} {
         send_data_packet $::test_server_fd err $error
     }
     catch {exec kill -KILL $pid}
+    # Each server has its own flash tier, if any, and a file of tests may start dozens.
+    file delete $folder/larder.flash
     set ::tags $tags
     set ::servers [lrange $::servers 0 $depth-1]
     # `run` needs the port of the server in use.
