@@ -1,10 +1,11 @@
-//! A failover is a delay for the clients of the other gateways. Only a write that was in flight gets an error.
+//! A failover or a restart is a delay for the clients of the other gateways. Only a write that was in flight gets an error.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use super::{Cluster, LONG_HOLD, connect, key_of, list, start};
+use crate::health::larder;
 use crate::support::client::{Client, encode};
 use crate::support::cluster::SHORT_TIMEOUT;
 use crate::support::server::{SetOnDrop, steady};
@@ -15,8 +16,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 const MAY_HAVE_RUN: &str = "may or may not have been executed";
 
 /// Starts a cluster, and puts database 1 on the node that will fail. Returns that node.
-fn start_with_victim(is_leader: bool) -> (Cluster, usize) {
-    let cluster = start(&[SHORT_TIMEOUT, LONG_HOLD].concat());
+fn start_with_victim(is_leader: bool, flags: &[&str]) -> (Cluster, usize) {
+    let cluster = start(&[flags, LONG_HOLD].concat());
     let victim = (cluster.leader() + usize::from(!is_leader)) % 3;
     let mut control = cluster.connect(victim);
     control.check(&format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(victim)), "OK");
@@ -47,17 +48,19 @@ fn count_up(mut client: Client, key: &str, rounds: &AtomicUsize, is_over: &Atomi
     failed
 }
 
-/// Each surviving gateway has a client for a key of each node, and one in database 1.
-fn fail_under_load(is_leader: bool, signal: &str) {
-    let (cluster, victim) = start_with_victim(is_leader);
-    let id = cluster.id(victim);
-    let survivors = [(victim + 1) % 3, (victim + 2) % 3];
+/// The two nodes beside the victim.
+fn survivors(victim: usize) -> [usize; 2] {
+    [(victim + 1) % 3, (victim + 2) % 3]
+}
+
+/// Runs `interrupt` while each surviving gateway has a client for a key of each node, and one in database 1.
+fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl FnOnce(&mut Cluster)) {
     let mut clients = Vec::new();
-    for node in survivors {
+    for node in survivors(victim) {
         for (database, owner) in [(0, 0), (0, 1), (0, 2), (1, victim)] {
-            let mut client = connect(&cluster, node);
+            let mut client = connect(cluster, node);
             client.check(&format!("SELECT {database}"), "OK");
-            clients.push((client, format!("{{{}}}{database}:{node}", key_of(&cluster, owner))));
+            clients.push((client, format!("{{{}}}{database}:{node}", key_of(cluster, owner))));
         }
     }
     let rounds: Vec<AtomicUsize> = clients.iter().map(|_| AtomicUsize::new(0)).collect();
@@ -68,22 +71,31 @@ fn fail_under_load(is_leader: bool, signal: &str) {
         for ((client, key), rounds) in clients.into_iter().zip(&rounds) {
             threads.push(scope.spawn(move || count_up(client, &key, rounds, is_over)));
         }
-        let wait_for_progress = || {
+        let wait_for_progress = |cluster: &Cluster| {
             for (rounds, thread) in rounds.iter().zip(&threads) {
                 let wanted = rounds.load(Ordering::Relaxed) + 2;
                 let has_progress = || rounds.load(Ordering::Relaxed) >= wanted || thread.is_finished();
                 cluster.wait("the client goes on", has_progress);
             }
         };
-        wait_for_progress();
-        cluster.signal(victim, signal);
-        cluster.wait("the failover", || survivors.iter().all(|node| cluster.has_failed_over(*node, &id)));
-        wait_for_progress();
+        wait_for_progress(cluster);
+        interrupt(cluster);
+        wait_for_progress(cluster);
         drop(running);
         for thread in threads {
             let failed = thread.join().unwrap_or_else(|_| panic!("a client failed\n{}", cluster.output()));
             assert!(failed <= 1, "{failed} writes of one connection have failed");
         }
+    });
+}
+
+fn fail_under_load(is_leader: bool, signal: &str) {
+    let (mut cluster, victim) = start_with_victim(is_leader, SHORT_TIMEOUT);
+    let id = cluster.id(victim);
+    interrupt_under_load(&mut cluster, victim, |cluster| {
+        cluster.signal(victim, signal);
+        let has_failed_over = |node: &usize| cluster.has_failed_over(*node, &id);
+        cluster.wait("the failover", || survivors(victim).iter().all(has_failed_over));
     });
 }
 
@@ -102,6 +114,24 @@ fn a_suspended_leader_costs_only_writes_in_flight() {
     fail_under_load(true, "STOP");
 }
 
+/// Without replicas, the slots of the node have no owner until it has loaded its snapshot.
+#[test]
+fn a_restart_and_an_upgrade_cost_only_writes_in_flight() {
+    let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "600"];
+    let (mut cluster, victim) = start_with_victim(false, &flags);
+    interrupt_under_load(&mut cluster, victim, |cluster| {
+        assert_eq!(cluster.stop(victim), Some(0), "{}", cluster.output());
+        cluster.run(victim, 3);
+        cluster.wait_ok();
+    });
+    // The next clients count from zero.
+    connect(&cluster, victim).check("FLUSHALL", "OK");
+    interrupt_under_load(&mut cluster, victim, |cluster| {
+        let upgrade = larder(cluster.address(victim), &["upgrade"]);
+        assert!(upgrade.status.success(), "{}\n{}", upgrade.all(), cluster.output());
+    });
+}
+
 #[test]
 fn every_kind_of_request_is_held() {
     // Each has a connection of its own. `@` is a hash tag of the dead node, and `%` one of another node.
@@ -117,7 +147,7 @@ fn every_kind_of_request_is_held() {
         (&["RENAME %old @new", "GET @new"], &["OK", r#""moved""#]),
         (&["PUBSUB NUMPAT"], &["0"]),
     ];
-    let (mut cluster, victim) = start_with_victim(false);
+    let (mut cluster, victim) = start_with_victim(false, SHORT_TIMEOUT);
     let node = (victim + 1) % 3;
     let [far, near] = [victim, node].map(|owner| format!("{{{}}}", key_of(&cluster, owner)));
     let fill = |text: &str| text.replace('@', &far).replace('%', &near);
