@@ -296,12 +296,12 @@ fn expired_and_evicted_keys_are_invalidated() {
     assert_eq!(notices(&mut client), [notice(&["k"])]);
     other.check("SET k v", "OK");
     assert_eq!(notices(&mut client), [notice(&["k"])]);
-    // Clients that have read an evicted key are notified.
+    // Clients that have read an evicted key are notified. An edited string is evicted also where others would be spilled.
     let value = "v".repeat(4000);
     let mut held: HashMap<String, ()> = HashMap::new();
     for number in 0..4_000 {
         let key = format!("key:{number}");
-        own.check(&format!("SET {key} {value}"), "OK");
+        own.check(&format!("SETRANGE {key} 0 {value}"), "4000");
         own.check(&format!("STRLEN {key}"), "4000");
         held.insert(key, ());
     }

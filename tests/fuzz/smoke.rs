@@ -13,7 +13,7 @@ use std::path::Path;
 
 use larder::base::rng::Rng;
 
-/// Inputs for each target.
+/// Inputs for each target in the nightly run. The other runs have a quarter of them.
 const INPUTS: usize = 10_000;
 /// Inputs for the target `training`, each of which takes milliseconds.
 const TRAINING_INPUTS: usize = 200;
@@ -81,6 +81,7 @@ fn no_input_violates_a_guarantee() {
         let mut known = corpus(name);
         known.push(Vec::new());
         let inputs = if *name == "training" { TRAINING_INPUTS } else { INPUTS };
+        let inputs = if support::nightly::is_nightly() { inputs } else { inputs / 4 };
         for _ in 0..inputs {
             let mut input = known[rng.below(known.len() as u64) as usize].clone();
             for _ in 0..rng.below(CHANGES_MAX) {

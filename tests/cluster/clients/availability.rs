@@ -35,7 +35,9 @@ pub fn programs() -> Option<[(&'static str, Command); 3]> {
         && tool::is_installed("ls", &[&jars, &go])
         && tool::is_installed(&python(), &["-c", "import glide"]);
     let mut java = Command::new("java");
-    java.args(["-cp", &format!("{jars}/*")]).arg(sources.join("java/Clients.java"));
+    // Java's second compiler would take most of the processor time of so short a run.
+    java.args(["-XX:TieredStopAtLevel=1", "-cp", &format!("{jars}/*")])
+        .arg(sources.join("java/Clients.java"));
     let mut glide = Command::new(python());
     glide.arg(sources.join("valkey_glide.py"));
     are_installed.then(|| [("Java", java), ("Go", Command::new(go)), ("Valkey GLIDE", glide)])

@@ -14,8 +14,8 @@ use crate::support::cluster::{Cluster, LINGER};
 use crate::support::nightly::is_nightly;
 use crate::support::tool;
 
-/// Keys that redis-cli writes. The scripts write one key for each of the 16384 slots.
-const KEYS: usize = 10_000;
+/// Keys that redis-cli writes, with a new connection for each redirect. The scripts write one key for each of the 16384 slots.
+const KEYS: usize = 2_000;
 
 fn has_php() -> bool {
     tool::is_installed("php", &["-r", "exit(class_exists('RedisCluster') ? 0 : 1);"])
@@ -139,7 +139,7 @@ fn benchmark_works(nodes: usize) {
     for options in [vec!["-P", "16"], vec!["--threads", "2", "-P", "4"], vec!["-3"]] {
         let mut command = Command::new("redis-benchmark");
         command.args(["--cluster", "-h", &host, "-p", &port, "-t", "set,get,incr", "-q", "--csv"]);
-        let said = succeed(&cluster, command.args(["-n", "30000", "-r", "100000"]).args(options), b"");
+        let said = succeed(&cluster, command.args(["-n", "10000", "-r", "100000"]).args(options), b"");
         assert!(said.contains(&format!("Cluster has {nodes} master nodes")), "{said}");
         assert!(!said.to_lowercase().contains("error") && !said.contains("WARN"), "{said}");
         assert_eq!(said.lines().filter(|line| line.starts_with('"') && !line.contains("rps")).count(), 3);

@@ -1,7 +1,7 @@
 //! Models of the cluster's rules for a model checker. With all rules, no fault is reachable. Without any one
 //! of them a fault must be reachable, or the model would prove nothing.
 //!
-//! By default each exploration ends after [`STATES_MAX`] states, breadth first, so that all of them take
+//! By default each exploration ends after [`bound`] states, breadth first, so that all of them take
 //! seconds. The following command explores all states up to a number of ticks. A lease can expire on a slow
 //! clock after 3 ticks. That takes three minutes on one core and 4 GB for 17 million states.
 //! ```text
@@ -35,6 +35,11 @@ const TICKS: u8 = 3;
 fn depth() -> Option<u8> {
     let text = std::env::var("LARDER_MODEL_DEPTH").ok()?;
     Some(text.parse().unwrap_or_else(|error| panic!("LARDER_MODEL_DEPTH {text}: {error}")))
+}
+
+/// The number of states in a bounded exploration: [`STATES_MAX`] in `tests/run nightly`, and otherwise a quarter.
+fn bound() -> usize {
+    if std::env::var_os("LARDER_TEST_NIGHTLY").is_some() { STATES_MAX } else { STATES_MAX / 4 }
 }
 
 /// Explores `model`. Returns a violated property with the actions that lead there, and the states that should
@@ -81,7 +86,7 @@ where
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
     M::Action: Clone + Debug + PartialEq,
 {
-    holds_within(name, model, depth().is_none().then_some(STATES_MAX));
+    holds_within(name, model, depth().is_none().then_some(bound()));
 }
 
 /// Like [`holds`], with a bound of its own. Without one, all expected states must be found.

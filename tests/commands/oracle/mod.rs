@@ -27,7 +27,9 @@ use std::collections::VecDeque;
 use std::env;
 
 /// Commands per family and protocol, unless `LARDER_TEST_COMMANDS` is set.
-const COMMANDS: usize = 10_000;
+const COMMANDS: u64 = 4_000;
+/// The same in the nightly run.
+const NIGHTLY_COMMANDS: u64 = 10_000;
 /// Number of commands after which both servers are flushed and all connections are replaced.
 const SEQUENCE: usize = 400;
 /// Connections per server. WATCH needs more than one.
@@ -318,7 +320,8 @@ fn compare(family: &'static Family, resp3: bool) {
 fn compare_with_flags(family: &'static Family, resp3: bool, flags: &[&str]) {
     let Some(theirs) = Server::start_redis(BOUNDS) else { return };
     let seed = nightly::seed();
-    let commands = setting("LARDER_TEST_COMMANDS", COMMANDS as u64) as usize;
+    let by_default = if nightly::is_nightly() { NIGHTLY_COMMANDS } else { COMMANDS };
+    let commands = setting("LARDER_TEST_COMMANDS", by_default) as usize;
     println!("LARDER_TEST_SEED={seed}");
     let ours = Server::start(&[BOUNDS, flags].concat());
     let mut command_generator = CommandGenerator::new(seed, family);

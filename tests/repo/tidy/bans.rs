@@ -1,6 +1,6 @@
 //! Calls and words that code must not use, with the alternative.
 
-use super::scan::{has_word, numbered, paths, test_items, texts, word_positions};
+use super::scan::{has_word, numbered, occurring, paths, test_items, texts, word_positions};
 use super::{Source, assert_none, sources};
 use std::collections::BTreeSet;
 
@@ -220,14 +220,15 @@ fn ban_faults(source: &Source) -> Vec<String> {
     let mut lines: Vec<(usize, String)> =
         numbered(&source.code).map(|(at, line)| (at, line.to_owned())).collect();
     lines.extend(paths(&source.code));
+    let searched: String = lines.iter().map(|(_, text)| text.as_str()).collect();
     let mut found = BTreeSet::new();
     for ban in BANS {
         let applies = ban.within.iter().any(|prefix| source.path.starts_with(prefix));
         if !applies || ban.except.contains(&source.path.as_str()) {
             continue;
         }
-        for (line, text) in &lines {
-            for word in ban.words.iter().filter(|word| has_word(text, word)) {
+        for word in occurring(&searched, ban.words) {
+            for (line, _) in lines.iter().filter(|(_, text)| has_word(text, word)) {
                 found.insert(format!("{}:{line} {word}: {}", source.path, ban.instead));
             }
         }
@@ -243,7 +244,7 @@ fn file_faults(source: &Source) -> Vec<String> {
     }
     let tests = test_items(&source.code);
     let mut found = Vec::new();
-    for word in FILE_CREATION {
+    for word in occurring(&source.code, FILE_CREATION) {
         for at in word_positions(&source.code, word) {
             if !tests.iter().any(|item| item.contains(&at)) {
                 found.push(format!("{path}:{} {word}", source.code[..at].matches('\n').count() + 1));
@@ -260,10 +261,9 @@ fn os_faults(source: &Source) -> Vec<String> {
         return Vec::new();
     }
     let mut found = Vec::new();
-    for (line, code) in numbered(&source.code) {
-        found.extend(
-            OS_WORDS.iter().filter(|word| has_word(code, word)).map(|word| format!("{path}:{line} {word}")),
-        );
+    for word in occurring(&source.code, OS_WORDS) {
+        let lines = numbered(&source.code).filter(|(_, code)| has_word(code, word));
+        found.extend(lines.map(|(line, _)| format!("{path}:{line} {word}")));
     }
     for string in texts(&source.text).iter().filter(|text| !text.is_comment) {
         let named = OS_PATHS.iter().filter(|name| has_word(&string.text, name));
@@ -273,8 +273,9 @@ fn os_faults(source: &Source) -> Vec<String> {
 }
 
 fn unfinished_faults(source: &Source) -> Vec<String> {
+    let marks = occurring(&source.text, UNFINISHED);
     numbered(&source.text)
-        .filter(|(_, line)| UNFINISHED.iter().any(|word| has_word(line, word)))
+        .filter(|(_, line)| marks.iter().any(|word| has_word(line, word)))
         .map(|(at, line)| format!("{}:{at} {}", source.path, line.trim()))
         .collect()
 }

@@ -3,6 +3,7 @@
 use super::scan::is_name;
 use super::{Source, assert_none, sources};
 use larder::command::families;
+use std::collections::BTreeSet;
 
 /// Tests and tools that send commands without a check of each reply.
 const WITHOUT_CHECKS: &[&str] = &[
@@ -16,19 +17,21 @@ const WITHOUT_CHECKS: &[&str] = &[
 
 #[test]
 fn every_command_has_a_test() {
-    let tests: Vec<Source> = sources().into_iter().filter(checks_replies).collect();
+    let tests = sources().into_iter().filter(checks_replies);
+    let lines: BTreeSet<String> = tests.flat_map(|source| command_lines(&source.text)).collect();
     let found = families::table()
         .all()
         .iter()
         .filter(|entry| entry.spec.handler.is_some())
         .map(|entry| entry.full_name.replace('|', " ").to_ascii_uppercase())
-        .filter(|name| !tests.iter().any(|source| sends(&source.text, name)))
+        .filter(|name| !has_command(&lines, name))
         .collect();
     assert_none("commands without a test:", found);
 }
 
 #[test]
 fn violations_are_found() {
+    let sends = |text: &str, name: &str| has_command(&command_lines(text).into_iter().collect(), name);
     assert!(sends("client.check(\"SET k v\", \"OK\");", "SET"));
     assert!(sends("client.cmd(&[\"CLIENT\", \"ID\"]);", "CLIENT ID"));
     assert!(sends("    SET k v => OK", "SET"));
@@ -39,15 +42,18 @@ fn checks_replies(source: &Source) -> bool {
     source.path.starts_with("tests/") && !WITHOUT_CHECKS.iter().any(|other| source.path.starts_with(other))
 }
 
-/// Whether `text` contains a command line with `name`, after a quote or at the start of a script's line.
-fn sends(text: &str, name: &str) -> bool {
-    text.lines().any(|line| {
-        let sent = |rest: &str| {
-            let head = rest.get(..name.len()).unwrap_or_default();
-            let behind = rest[head.len()..].bytes().next();
-            head.eq_ignore_ascii_case(name) && !behind.is_some_and(|byte| is_name(byte) || byte == b'|')
-        };
-        let listed = line.replace("\", \"", " ");
-        sent(line.trim_start()) || listed.match_indices('"').any(|(at, _)| sent(&listed[at + 1..]))
-    })
+/// All that may be a command line in `text`, in upper case: the rest of a line after a quote, and each line of a script.
+fn command_lines(text: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for line in text.to_ascii_uppercase().replace("\", \"", " ").lines() {
+        found.push(line.trim_start().to_owned());
+        found.extend(line.match_indices('"').map(|(at, _)| line[at + 1..].to_owned()));
+    }
+    found
+}
+
+/// Whether one of the `lines` begins with the command `name`.
+fn has_command(lines: &BTreeSet<String>, name: &str) -> bool {
+    let mut rests = lines.range(name.to_owned()..).map_while(|line| line.strip_prefix(name));
+    rests.any(|rest| !rest.bytes().next().is_some_and(|byte| is_name(byte) || byte == b'|'))
 }

@@ -14,6 +14,12 @@ pub fn has_word(text: &str, word: &str) -> bool {
     word_positions(text, word).next().is_some()
 }
 
+/// The words that occur in `text`, also within other words. That is much faster than a search in each line.
+pub fn occurring<'a>(text: &str, words: &[&'a str]) -> Vec<&'a str> {
+    let occurs = |word: &&str| memchr::memmem::find(text.as_bytes(), word.as_bytes()).is_some();
+    words.iter().copied().filter(occurs).collect()
+}
+
 /// The positions of `word` without a letter, digit or underscore next to it.
 pub fn word_positions<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     let bytes = text.as_bytes();
@@ -160,7 +166,13 @@ pub fn texts(source: &str) -> Vec<Text> {
     let mut line = 1;
     let mut last_comment_line = 0;
     while at < bytes.len() {
-        let end = literal_end(bytes, at).unwrap_or(at + 1);
+        let Some(end) = literal_end(bytes, at) else {
+            if bytes[at] == b'\n' {
+                line += 1;
+            }
+            at += 1;
+            continue;
+        };
         let literal = source.get(at..end).unwrap_or_default();
         if let Some(comment) = literal.strip_prefix("//") {
             let comment = comment.trim_start_matches(['/', '!']);
@@ -185,25 +197,32 @@ pub fn texts(source: &str) -> Vec<Text> {
 /// `text` with spaces for comments, strings and character literals.
 pub fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
+    let mut out = bytes.to_vec();
+    let blanked = out.as_mut_slice();
     let mut at = 0;
     while at < bytes.len() {
-        let end = literal_end(bytes, at).unwrap_or(at);
-        if end == at {
-            out.push(bytes[at]);
+        let Some(end) = literal_end(bytes, at) else {
             at += 1;
             continue;
+        };
+        while at < end {
+            if blanked[at] != b'\n' {
+                blanked[at] = b' ';
+            }
+            at += 1;
         }
-        out.extend(bytes[at..end].iter().map(|byte| if *byte == b'\n' { b'\n' } else { b' ' }));
-        at = end;
     }
     String::from_utf8_lossy(&out).into_owned()
 }
 
 /// The end of the comment or literal that starts at `at`; `None` if none does.
 fn literal_end(bytes: &[u8], at: usize) -> Option<usize> {
+    // This runs for each byte of the repository, in a program that is not optimized.
+    if !matches!(bytes[at], b'/' | b'"' | b'r' | b'\'') {
+        return None;
+    }
     let rest = &bytes[at..];
-    let line = |rest: &[u8]| rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
+    let line = |rest: &[u8]| memchr::memchr(b'\n', rest).unwrap_or(rest.len());
     match rest[0] {
         b'/' if rest.starts_with(b"//") => Some(at + line(rest)),
         b'/' if rest.starts_with(b"/*") => Some(block_comment_end(bytes, at)),
