@@ -89,6 +89,10 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     };
     shutdown::handle_signals(&hub, on_hangup).context("cannot install signal handlers")?;
     let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot)?;
+    if snapshot.is_none() {
+        // No load holds back the first writes, so the tier must be ready for them.
+        hub.keyspace.start_flash();
+    }
     let primary = inherited.primary.map_or_else(|| config.replicaof.0.clone(), |changed| changed.address);
     hub.persistence.set_primary(primary);
     // This sets the first reserve of memory. After a short load, it would evict keys that have just been restored.

@@ -67,6 +67,7 @@ impl Disk {
         let (server, mut client) = self.start(&[EAGER, flags].concat());
         write(&mut client, "key:", 0..KEYS);
         write_out(&mut client);
+        assert_eq!(count(&mut client, "flash_refused_values"), 0);
         (server, client)
     }
 }
