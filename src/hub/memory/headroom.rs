@@ -16,6 +16,7 @@
 //!
 //! Large writes can replace the whole cache between two adjustments. Their threads often cannot reuse the freed pages, which belong
 //! to the arenas of other threads. So such writes check the resident memory themselves, and return those pages at once.
+//! Reads of the flash tier do the same, because they replace the values that another thread has loaded from a snapshot.
 //!
 //! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
 //! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
@@ -67,6 +68,9 @@ const RELEASE_DIVISOR: u64 = 16;
 /// Large writes check the resident memory each time they have added this part of `maxmemory`, and at least `ALLOWANCE_BYTES`.
 /// Resident memory may exceed `maxmemory` by as much before they return the freed pages.
 const TURNOVER_DIVISOR: u64 = 8;
+/// The same for reads of the flash tier. Two such parts are within the bound of 1.1 times `maxmemory`, and page faults cost little
+/// beside a disk.
+const INSTALL_TURNOVER_DIVISOR: u64 = 20;
 /// The data grows by this much between two purges of the gaps behind large values.
 const PEAK_STEP_BYTES: u64 = 4 << 20;
 
@@ -189,8 +193,17 @@ impl MemoryHeadroom {
     /// Counts a large write before it takes its memory. Returns freed pages to the system if the server has too many.
     pub fn before_large_write(&self, keyspace: &Keyspace, bytes: usize) {
         self.purge_gaps(keyspace.counted_bytes());
+        self.count_turnover(keyspace, bytes, TURNOVER_DIVISOR);
+    }
+
+    /// As [`Self::before_large_write`], for values that return from the flash tier.
+    pub fn before_install(&self, keyspace: &Keyspace, bytes: usize) {
+        self.count_turnover(keyspace, bytes, INSTALL_TURNOVER_DIVISOR);
+    }
+
+    fn count_turnover(&self, keyspace: &Keyspace, bytes: usize, divisor: u64) {
         let limit_bytes = keyspace.limit_bytes();
-        let step_bytes = (limit_bytes / TURNOVER_DIVISOR).max(ALLOWANCE_BYTES);
+        let step_bytes = (limit_bytes / divisor).max(ALLOWANCE_BYTES);
         let bytes = bytes as u64;
         if limit_bytes == 0 || self.written_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes < step_bytes {
             return;
