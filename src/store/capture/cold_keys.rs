@@ -58,7 +58,7 @@ impl ColdKeys {
         let key = self.keys.pop_front()?;
         let place = match &key.value.record {
             ColdRecord::Memory(_) => return Some(key.value.read().map(|plain| key.push(&plain, out))),
-            // The checkpoint covers neither the failed writes nor the records below the floor.
+            // The next process cannot tell that a record was never written, or was evicted. So only readable ones are named.
             ColdRecord::Disk(tier, location)
                 if !key.value.is_lost() && location.position >= tier.flash.floor() =>
             {

@@ -130,8 +130,8 @@ impl Schedule {
         self.is_needed(used_bytes) && passed_ms >= PAUSE_MIN_MS << self.false_drifts.min(u8::BITS)
     }
 
-    /// Asks for another training when the memory has grown by a window from `used_bytes`. The writes during the last one
-    /// count for nothing else, and no more may follow.
+    /// Asks for another training when the memory has grown by a window from `used_bytes`. The last one found too few
+    /// strings, but clients may have written enough while it ran.
     pub(super) fn retry_after_growth(&mut self, used_bytes: u64) {
         self.retry_bytes = Some(used_bytes + used_bytes / WINDOWS);
     }

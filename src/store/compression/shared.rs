@@ -132,7 +132,7 @@ impl Compression {
         }
     }
 
-    /// Gives a dictionary a free number. `None` if it cannot be loaded, or if all numbers are in use.
+    /// Loads a dictionary under a free number. `None` if it is invalid, or the keyspace already has the maximum number of them.
     pub(super) fn load(
         &self,
         state: &mut SharedState,

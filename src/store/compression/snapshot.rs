@@ -100,7 +100,7 @@ impl Keyspace {
 
     /// Loads the value of a [`DICTIONARY_FIELD`]. The dictionary becomes the current one if it was that before, the rules with
     /// `COMPRESS no` are the same, and the mode compresses as much data as the snapshot has. `None` if the value is invalid, or
-    /// all numbers are in use. The caller must hold no lock.
+    /// the keyspace already has the maximum number of dictionaries. The caller must hold no lock.
     pub fn restore_dictionary(&self, value: &[u8]) -> Option<RestoredDictionary> {
         let mut state = self.compression.state.lock();
         let loaded = Field::decode(value).and_then(|field| {

@@ -32,7 +32,7 @@ impl Cold<'_> {
         self.stub().string.length as usize
     }
 
-    /// A copy that stays valid after the release of the lock, as long as the ring has its record.
+    /// A handle by which the string can be read after the shard's lock is released, until the file overwrites it.
     pub(crate) fn detach(self) -> ColdValue {
         let stub = self.stub();
         let dictionary = stub.dictionary.map(|number| {

@@ -307,6 +307,7 @@ impl Shard {
     }
 }
 
+/// The totals of the stubs of one database, as its shard publishes them.
 fn report_of(db: &Db) -> ShardReport {
     let stubs = &db.table.stubs;
     let own_bytes = stubs.totals.memory_bytes / stubs.totals.values.max(1) * stubs.own_values();

@@ -186,6 +186,7 @@ pub(crate) fn is_stub(cell: &[u8]) -> bool {
     entry::kind(cell) == EntryKind::Compressed && is_stub_payload(entry::payload(cell))
 }
 
+/// A [`Place`] without its address, for the counts of stubs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PlaceKind {
     Disk,

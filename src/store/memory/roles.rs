@@ -240,7 +240,7 @@ impl Keyspace {
         self.roles.has_copies()
     }
 
-    /// The excess that a node with copies tolerates.
+    /// The bytes by which a node with copies may exceed its limit before it must evict.
     pub(crate) fn excess_max(&self) -> i64 {
         self.limit_bytes().cast_signed() / TOLERATED_SHARE
     }

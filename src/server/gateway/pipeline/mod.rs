@@ -524,7 +524,7 @@ impl Pipeline {
                     part.state = PartState::Unsent;
                     return false;
                 }
-                // The part takes a link to this node. A later request would run in place, and overtake it.
+                // The read goes over a link to this same node. Later requests must wait, or they would overtake it.
                 LocalOutcome::AwaitsDisk => self.barrier = true,
             }
         }
