@@ -15,10 +15,7 @@ use crate::support::server::Server;
 use larder::persistence::save::SLOTS_FIELD;
 use larder::store::compression::snapshot::DICTIONARY_FIELD;
 
-/// The limit of the target of an import. It trains its own dictionary, which may be a few percent worse by chance.
-const ROOMIER: &[&str] = &["--maxmemory", "9mb"];
-
-/// A server that has begun to evict compressed orders.
+/// A server that has evicted compressed orders for a while.
 struct FullServer {
     server: Server,
     written: usize,
@@ -29,7 +26,9 @@ impl FullServer {
     fn start(flags: &[&str]) -> Self {
         let server = start_loaded(&[SMALL_SERVER, flags].concat());
         let mut client = server.connect();
-        let written = Kind::Order.fill(&mut client);
+        let first_round = Kind::Order.fill(&mut client);
+        let written = first_round + first_round / 4;
+        Kind::Order.write(&mut client, first_round..written);
         let keys = client.line("DBSIZE").integer() as usize;
         assert!(keys * Kind::Order.value(0).len() > 2 * SMALL_LIMIT_BYTES, "only {keys} keys fit");
         Self { server, written, keys }
@@ -98,10 +97,25 @@ fn a_full_server_keeps_its_keys_through_export_and_import() {
     let full = FullServer::start(&[]);
     let exported = larder(full.server.address(), &["export", &file]);
     assert!(exported.status.success(), "{}", exported.all());
-    let target = start_loaded(&[SMALL_SERVER, ROOMIER].concat());
-    // An import stops at the first eviction, which may come among the last keys. So only the keys count.
-    println!("{}", larder(target.address(), &["import", &file]).all());
+    let target = start_loaded(SMALL_SERVER);
+    let imported = larder(target.address(), &["import", &file]);
+    assert!(imported.status.success(), "{}", imported.all());
     full.assert_kept_by(&target);
+}
+
+#[test]
+fn a_new_server_evicts_nothing_until_its_whole_limit_is_used() {
+    const LIMIT_BYTES: usize = 16 << 20;
+    let server = start_loaded(&[&NEVER[..], &["--maxmemory", &LIMIT_BYTES.to_string()]].concat());
+    let mut client = server.connect();
+    // One command is faster than any adjustment of the reserve.
+    let value = "v".repeat(64 << 10);
+    let keys = LIMIT_BYTES * 96 / 100 / value.len();
+    let script = "for i = 1, ARGV[1] do redis.call('SET', i, ARGV[2]) end";
+    client.cmd(&["EVAL", script, "0", &keys.to_string(), &value]);
+    client.check("SET one more", "OK");
+    assert_eq!(count(&mut client, "evicted_keys"), 0, "{}", server.output());
+    assert_eq!(client.line("DBSIZE").integer() as usize, keys + 1);
 }
 
 #[test]

@@ -6,9 +6,8 @@
 //! evicts keys. Neither the pages of the program's file nor the start of its threads count as growth. Together they
 //! would use up the allowance, and a small cache would lose an eighth of its keys.
 //!
-//! A new limit starts with 1/`RESERVED_INITIAL_DIVISOR` of it reserved, because fragmentation only shows after
-//! evictions. The reserve shrinks once the store is full and resident memory is below its target. Without it,
-//! resident memory reaches 1.12 times `maxmemory` with values of mixed sizes.
+//! The reserve shrinks while resident memory is below its target. A new server has none, so that it has room for the keys of
+//! any full server with the same limit.
 //!
 //! The memory of clients, functions and Lua interpreters is reserved in addition, beyond `ALLOWANCE_BYTES`. This part
 //! grows as soon as a client reports more, and shrinks slowly. While it exceeds the allowance, freed pages return to the
@@ -51,10 +50,6 @@ const RESERVED_MAX_DIVISOR: u64 = 8;
 const CLIENTS_MAX_DIVISOR: u64 = 4;
 /// Each adjustment releases at most this part of it, because buffers grow faster than evictions free pages.
 const CLIENTS_RELEASE_DIVISOR: u64 = 64;
-/// Initial reserve, as a part of `maxmemory`.
-const RESERVED_INITIAL_DIVISOR: u64 = 16;
-/// The store counts as full after an eviction, or when less than this part of `maxmemory` is free.
-const FULL_DIVISOR: u64 = 64;
 /// Up to this limit, freed pages return to the system at once. Fast writes free more than the allowance before they would.
 const SMALL_LIMIT_BYTES: u64 = 32 << 20;
 /// Freed pages are kept longer while resident memory is below this part of `maxmemory`.
@@ -140,7 +135,7 @@ impl MemoryHeadroom {
             self.empty_bytes.store(OS.anonymous_bytes(), Ordering::Relaxed);
         }
         let limit_bytes = keyspace.limit_bytes();
-        let is_new = std::mem::replace(&mut last.limit_bytes, limit_bytes) != limit_bytes;
+        last.limit_bytes = limit_bytes;
         let recent_bytes = self.client_bytes.load(Ordering::Relaxed);
         let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);
         let client_bytes = needed_bytes
@@ -149,24 +144,19 @@ impl MemoryHeadroom {
         let grown_bytes = self.grown_bytes();
         last.is_tight = limit_bytes != 0 && grown_bytes + ALLOWANCE_BYTES > limit_bytes / TIGHT_DIVISOR;
         self.set_client_bytes(&mut last, client_bytes);
-        let kept_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes + last.spare_bytes);
-        let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
+        let before_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes + last.spare_bytes);
         // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
         let grown_bytes = grown_bytes + (client_bytes - needed_bytes);
-        let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
-        // Large values cause evictions while more than that part is free.
         let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
         last.has_replicas |= keyspace.is_rebalanced();
         let has_spilled = std::mem::replace(&mut last.spilled, removals.spilled) < removals.spilled;
-        let has_made_room = evicted > 0 || has_spilled;
-        if has_made_room {
+        if evicted > 0 || has_spilled {
             keyspace.set_rebalanced(false);
         }
-        let is_full = has_made_room || free_bytes < limit_bytes / FULL_DIVISOR;
         let next_bytes = if keyspace.is_rebalanced() {
             reserved_bytes_after_rebalance(before_bytes, grown_bytes, limit_bytes)
         } else {
-            next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full)
+            next_reserved_bytes(before_bytes, grown_bytes, limit_bytes)
         };
         let keeps_spare = last.has_replicas && !keyspace.is_rebalanced() && limit_bytes >= LIMIT_MIN_BYTES;
         last.spare_bytes = if keeps_spare { SPARE_BYTES.min(limit_bytes / SPARE_DIVISOR) } else { 0 };
@@ -258,23 +248,22 @@ fn client_reserve_bytes(client_bytes: u64, limit_bytes: u64) -> u64 {
     excess_bytes.saturating_add(excess_bytes / 2).min(max_bytes)
 }
 
-/// The next reserve, from the present one, the growth of resident memory since the start, and whether the store is
-/// full.
-fn next_reserved_bytes(reserved_bytes: u64, grown_bytes: u64, limit_bytes: u64, is_full: bool) -> u64 {
+/// The next reserve, from the present one and the growth of resident memory since the start.
+fn next_reserved_bytes(reserved_bytes: u64, grown_bytes: u64, limit_bytes: u64) -> u64 {
     if limit_bytes < LIMIT_MIN_BYTES {
         return 0;
     }
     let target_bytes =
         limit_bytes.saturating_add(limit_bytes / ALLOWANCE_DIVISOR).saturating_add(ALLOWANCE_BYTES);
     let rise = grown_bytes.saturating_sub(target_bytes) / GROWTH_DIVISOR;
-    let fall = if is_full { target_bytes.saturating_sub(grown_bytes).div_ceil(RELEASE_DIVISOR) } else { 0 };
+    let fall = target_bytes.saturating_sub(grown_bytes).div_ceil(RELEASE_DIVISOR);
     (reserved_bytes + rise).saturating_sub(fall).min(limit_bytes / RESERVED_MAX_DIVISOR)
 }
 
 /// As [`next_reserved_bytes`], between a change of the slot table and the next eviction. The keys of a full cluster must
-/// fit again: a new node releases its initial reserve, and the memory that moves and copies take for a while causes none.
+/// fit again, so the memory that moves and copies take for a while causes no reserve.
 fn reserved_bytes_after_rebalance(reserved_bytes: u64, grown_bytes: u64, limit_bytes: u64) -> u64 {
-    let next_bytes = next_reserved_bytes(reserved_bytes, grown_bytes, limit_bytes, true);
+    let next_bytes = next_reserved_bytes(reserved_bytes, grown_bytes, limit_bytes);
     let allowance_bytes = limit_bytes / REBALANCE_DIVISOR + REBALANCE_BYTES;
     let is_tolerable = grown_bytes <= limit_bytes.saturating_add(allowance_bytes);
     if is_tolerable { next_bytes.min(reserved_bytes) } else { next_bytes }
@@ -283,8 +272,8 @@ fn reserved_bytes_after_rebalance(reserved_bytes: u64, grown_bytes: u64, limit_b
 #[cfg(test)]
 mod tests {
     use super::{
-        ALLOWANCE_BYTES, ALLOWANCE_DIVISOR, LIMIT_MIN_BYTES, RESERVED_INITIAL_DIVISOR, RESERVED_MAX_DIVISOR,
-        next_reserved_bytes, reserved_bytes_after_rebalance,
+        ALLOWANCE_BYTES, ALLOWANCE_DIVISOR, LIMIT_MIN_BYTES, RESERVED_MAX_DIVISOR, next_reserved_bytes,
+        reserved_bytes_after_rebalance,
     };
 
     const LIMIT_BYTES: u64 = 256 << 20;
@@ -293,7 +282,7 @@ mod tests {
     fn settle(times: f64, mut reserved_bytes: u64) -> (u64, u64) {
         for _ in 0..1000 {
             let grown_bytes = ((LIMIT_BYTES - reserved_bytes) as f64 * times) as u64;
-            reserved_bytes = next_reserved_bytes(reserved_bytes, grown_bytes, LIMIT_BYTES, true);
+            reserved_bytes = next_reserved_bytes(reserved_bytes, grown_bytes, LIMIT_BYTES);
         }
         (reserved_bytes, ((LIMIT_BYTES - reserved_bytes) as f64 * times) as u64)
     }
@@ -301,7 +290,7 @@ mod tests {
     #[test]
     fn resident_memory_settles_at_its_target() {
         let target_bytes = LIMIT_BYTES + LIMIT_BYTES / ALLOWANCE_DIVISOR + ALLOWANCE_BYTES;
-        for start in [0, LIMIT_BYTES / RESERVED_INITIAL_DIVISOR, LIMIT_BYTES / RESERVED_MAX_DIVISOR] {
+        for start in [0, LIMIT_BYTES / RESERVED_MAX_DIVISOR] {
             let (reserved_bytes, grown_bytes) = settle(1.12, start);
             assert!(reserved_bytes > 0);
             assert!(grown_bytes.abs_diff(target_bytes) < 4096, "{grown_bytes} {target_bytes}");
@@ -312,20 +301,15 @@ mod tests {
     fn low_resident_memory_needs_no_reserve() {
         assert_eq!(settle(1.03, 0).0, 0);
         assert_eq!(settle(1.03, LIMIT_BYTES / RESERVED_MAX_DIVISOR).0, 0);
-        assert_eq!(next_reserved_bytes(0, 0, LIMIT_BYTES, true), 0);
-    }
-
-    #[test]
-    fn the_reserve_stays_until_the_store_is_full() {
-        assert_eq!(next_reserved_bytes(1000, 0, LIMIT_BYTES, false), 1000);
+        assert_eq!(next_reserved_bytes(0, 0, LIMIT_BYTES), 0);
     }
 
     #[test]
     fn small_limits_have_no_reserve() {
         // The reserve of an earlier, larger limit is released, too. Otherwise it could take up a limit of 300 KB.
-        assert_eq!(next_reserved_bytes(u64::MAX / 4, u64::MAX / 2, 300 << 10, false), 0);
-        assert_eq!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES - 1, false), 0);
-        assert!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES, false) > 1000);
+        assert_eq!(next_reserved_bytes(u64::MAX / 4, u64::MAX / 2, 300 << 10), 0);
+        assert_eq!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES - 1), 0);
+        assert!(next_reserved_bytes(1000, 64 << 20, LIMIT_MIN_BYTES) > 1000);
     }
 
     #[test]
@@ -333,7 +317,7 @@ mod tests {
         let next = |reserved_bytes, percent| {
             reserved_bytes_after_rebalance(reserved_bytes, LIMIT_BYTES * percent / 100, LIMIT_BYTES)
         };
-        assert_eq!(next(LIMIT_BYTES / RESERVED_INITIAL_DIVISOR, 0), 0);
+        assert_eq!(next(LIMIT_BYTES / 16, 0), 0);
         assert_eq!(next(1000, 115), 1000);
         assert!(next(1000, 125) > 1000);
     }
@@ -341,6 +325,6 @@ mod tests {
     #[test]
     fn the_reserve_is_bounded() {
         assert_eq!(settle(3.0, 0).0, LIMIT_BYTES / RESERVED_MAX_DIVISOR);
-        assert_eq!(next_reserved_bytes(0, u64::MAX, u64::MAX, false), 0);
+        assert_eq!(next_reserved_bytes(0, u64::MAX, u64::MAX), 0);
     }
 }

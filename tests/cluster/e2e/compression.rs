@@ -79,9 +79,7 @@ fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
     });
     assert_kept(&cluster);
 
-    // New copies displace no keys so soon after a failure. The new node is a little larger, so that the last ones fit
-    // even if its dictionary is slightly worse.
-    let joined = cluster.join_with(&["--maxmemory", "10mb"]);
+    let joined = cluster.join();
     cluster.wait_ok();
     assert_kept(&cluster);
     assert!(count(&mut cluster.connect(joined), "compressed_values") > 0);
