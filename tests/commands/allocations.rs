@@ -7,6 +7,7 @@ use crate::support::compression;
 use crate::support::embedded::EmbeddedServer;
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
+use larder::store::memory::size_class::allocated_bytes;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -58,6 +59,22 @@ fn frequent_commands_do_not_allocate() {
             assert!(!server.run(&request), "{request:?} failed");
         }
         assert_eq!(allocated.get() - before, 0, "bytes allocated by {RUNS} times {request:?}");
+    }
+}
+
+/// On ARM64 the store assumes the large pages of the published builds.
+#[test]
+fn a_long_string_counts_as_the_memory_that_jemalloc_takes_for_it() {
+    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
+    for length in (1_000..2_000_000).step_by(7_001) {
+        let before = allocated.get();
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(length)));
+        let taken_bytes = (allocated.get() - before) as usize;
+        let counted_bytes = allocated_bytes(length);
+        assert!(
+            counted_bytes == taken_bytes || cfg!(target_arch = "aarch64") && counted_bytes > taken_bytes,
+            "{length} bytes take {taken_bytes}, and count as {counted_bytes}"
+        );
     }
 }
 

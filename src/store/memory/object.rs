@@ -2,7 +2,7 @@
 //! keys above 255 bytes.
 
 use crate::cpu;
-use crate::memory::size_class::size_class;
+use crate::memory::size_class::{allocated_bytes, size_class};
 use crate::value::Value;
 
 /// Larger values are dropped on a background thread, not by the command that removes them.
@@ -24,7 +24,7 @@ impl Object {
     pub(crate) fn heap_bytes(&self) -> usize {
         let key = self.key.as_ref().map_or(0, |key| size_class(key.len()));
         key + match &self.value {
-            Value::Str(bytes) => size_class(bytes.len() + self.spare_bytes),
+            Value::Str(bytes) => allocated_bytes(bytes.len() + self.spare_bytes),
             value => value.heap_bytes(),
         }
     }

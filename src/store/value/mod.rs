@@ -35,7 +35,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
-use crate::memory::size_class::size_class;
+use crate::memory::size_class::allocated_bytes;
 use crate::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
 
 /// Limits of the packed encodings, named after Redis's directives.
@@ -256,7 +256,7 @@ macro_rules! types {
             #[inline]
             pub fn heap_bytes(&self) -> usize {
                 match self {
-                    Self::Str(bytes) => size_class(bytes.len()),
+                    Self::Str(bytes) => allocated_bytes(bytes.len()),
                     $(Self::$name(value) => value.heap_bytes(),)*
                 }
             }

@@ -23,7 +23,7 @@ use larder_store::compression::Frame;
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
 use larder_store::flash::cold::Cold;
 use larder_store::key::Key;
-use larder_store::memory::size_class::size_class;
+use larder_store::memory::size_class::allocated_bytes;
 use larder_store::value::{Value, ValueType};
 
 pub(crate) mod compare;
@@ -179,13 +179,11 @@ fn store(
 /// A long value that keeps the buffer of its request, if that takes hardly more memory than the store counts for it.
 #[inline(always)]
 fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
-    /// jemalloc rounds allocations of this length to pages, whereas the store counts the value's size class.
-    const PAGE_BYTES: usize = 4096;
-    /// The part of a value that may be uncounted. The rest of the request takes one more page if the value fills its class.
+    /// The part of a value that may be uncounted. The rest of the request takes one more page if the value fills its last one.
     const UNCOUNTED_DIVISOR: usize = 64;
     let input = cx.worker.long_input.as_ref()?;
-    let allowed_bytes = size_class(value.len()) + value.len() / UNCOUNTED_DIVISOR;
-    if input.capacity().next_multiple_of(PAGE_BYTES) > allowed_bytes {
+    let allowed_bytes = allocated_bytes(value.len()) + value.len() / UNCOUNTED_DIVISOR;
+    if allocated_bytes(input.capacity()) > allowed_bytes {
         return None;
     }
     input.share(value).map(Value::Str)
