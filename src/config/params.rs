@@ -34,6 +34,8 @@ const LUA_LIMIT_MIN: u64 = 1 << 20;
 const SHARDS_PER_WORKER: usize = 8;
 /// Minimum memory per shard when `shards` is 0. With values of mixed sizes, each shard has about 400 KB of free cells.
 const SHARD_BYTES_MIN: u64 = 8 << 20;
+/// The same with a single worker, which waits only for background threads. Mixed sizes fill 95 % of such a shard, not 91 %.
+const SINGLE_WORKER_SHARD_BYTES_MIN: u64 = 32 << 20;
 
 macro_rules! parameters {
     ($( $section:literal { $( $(#[doc = $doc:literal])+ $field:ident: $type:ty = $row:expr; )+ } )+) => {
@@ -139,8 +141,8 @@ parameters! {
     "Threads" {
         /// Worker threads; 0 for one per available core (CPU affinity and container quota).
         threads: u64 = Param::integer("threads", 0, 1024, "0");
-        /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread.
-        /// A cluster node has at most 128.
+        /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread,
+        /// or fewer with a small `maxmemory`. A cluster node has at most 128.
         shards: u64 = Param::integer("shards", 0, SHARDS_MAX as i64, "0");
         /// Number of logical databases for SELECT. A cluster has 16, with 1 to 15 at `gateway-port` only.
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");
@@ -598,9 +600,11 @@ impl Config {
             0 => self.worker_count() * SHARDS_PER_WORKER,
             shards => return (shards as usize).next_power_of_two().min(limit),
         };
+        let shard_bytes =
+            if self.worker_count() == 1 { SINGLE_WORKER_SHARD_BYTES_MIN } else { SHARD_BYTES_MIN };
         let by_memory = match self.maxmemory.bytes() {
             0 => SHARDS_MAX,
-            bytes => usize::try_from(bytes / SHARD_BYTES_MIN).unwrap_or(SHARDS_MAX).max(1),
+            bytes => usize::try_from(bytes / shard_bytes).unwrap_or(SHARDS_MAX).max(1),
         };
         let max = by_memory.min(limit);
         by_workers.next_power_of_two().min(1 << max.ilog2())
@@ -661,5 +665,16 @@ mod tests {
         assert_eq!((config.worker_count(), config.shard_count()), (3, 16));
         config.shards = 0;
         assert_eq!(config.shard_count(), 32);
+    }
+
+    #[test]
+    fn a_single_worker_has_larger_shards() {
+        let mut config = Config::default();
+        let maxmemory = crate::param::find("maxmemory").expect("a parameter");
+        assert!(maxmemory.assign(&mut config, "64mb").is_ok());
+        config.threads = 1;
+        assert_eq!(config.shard_count(), 2);
+        config.threads = 2;
+        assert_eq!(config.shard_count(), 8);
     }
 }
