@@ -95,7 +95,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     }
     let primary = inherited.primary.map_or_else(|| config.replicaof.0.clone(), |changed| changed.address);
     hub.persistence.set_primary(primary);
-    // This sets the first reserve of memory. After a short load, it would evict keys that have just been restored.
+    // This measures the empty server, before a snapshot or a client adds keys.
     hub.check_memory();
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
@@ -120,6 +120,8 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     };
     restart::end_load(&hub);
     let jobs = JobRunner::start(&hub, program.clone())?;
+    // This thread now sleeps until the shutdown. A failure only leaves some of the start's memory in use.
+    let _ = allocator::flush_cache_of_thread();
     systemd::report_ready();
     announce_as_redis(&hub);
     let stopped = node.as_ref().and_then(cluster::NodeThread::wait_until_stopped);

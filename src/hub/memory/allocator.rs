@@ -92,6 +92,14 @@ pub fn keep_freed_pages_of_thread() -> tikv_jemalloc_ctl::Result<()> {
     "thread.arena\0".name().write(arena)
 }
 
+/// Frees the allocations that the calling thread has cached. jemalloc does so only during later allocations of the thread, so
+/// one that sleeps for long would keep them.
+pub fn flush_cache_of_thread() -> tikv_jemalloc_ctl::Result<()> {
+    let is_enabled = "thread.tcache.enabled\0".name();
+    is_enabled.write(false)?;
+    is_enabled.write(true)
+}
+
 /// Returns free pages to the operating system (MEMORY PURGE). Fails if an arena rejects the setting.
 pub fn purge() -> tikv_jemalloc_ctl::Result<()> {
     (0..arenas::narenas::read()?).try_for_each(purge_arena)
