@@ -49,6 +49,7 @@ proc wait_for_server {} {
     }
 }
 
+set ::driver_pids {}
 rename start_server suite_start_server
 proc start_server {options args} {
     set tags $::tags
@@ -60,11 +61,13 @@ proc start_server {options args} {
     set folder [file join $::env(DRIVER_FOLDER) $::port]
     file mkdir $folder
     set pid [exec {*}[split $::env(DRIVER_SERVER) \n] --port $::port --dir $folder >& $folder/log &]
+    lappend ::driver_pids $pid
     wait_for_server
     if {[catch {uplevel 1 [list suite_start_server $options {*}$args]} error]} {
         send_data_packet $::test_server_fd err $error
     }
     catch {exec kill -KILL $pid}
+    set ::driver_pids [lrange $::driver_pids 0 end-1]
     # Each server has its own flash tier, if any, and a file of tests may start dozens.
     file delete $folder/larder.flash
     set ::tags $tags
@@ -85,6 +88,10 @@ proc valkey {args} {
 
 # A failed test may leave blocked clients, which would take the elements of later tests, unread replies, and settings.
 proc clean_up_after_failure {clients} {
+    # The test may have suspended a server, which would never answer.
+    foreach pid $::driver_pids {
+        catch {exec kill -CONT $pid}
+    }
     foreach client $clients {
         if {$client ne [srv 0 client]} {
             catch {$client close}
