@@ -5,6 +5,7 @@ import random
 import time
 
 from filling import BATCH_BYTES, MB
+from real_traces import read_requests
 
 # The length of a value, by the name of its mix.
 MIXES = {
@@ -19,6 +20,13 @@ ENTRY_BYTES = 28
 FILLINGS = 4
 # Larder starts its last threads after it has begun to answer.
 START_S = 0.3
+# The real traces that have sizes.
+TRACES = ["adaptsize", "cloudphysics", "twitter52"]
+BATCH_REQUESTS = 32
+# Values are random parts of this many random bytes.
+NOISE_BYTES = 8 * MB
+GET = b"*2\r\n$3\r\nGET\r\n$10\r\n%010d\r\n"
+SET = b"*3\r\n$3\r\nSET\r\n$10\r\n%010d\r\n$%d\r\n%s\r\n"
 
 
 @dataclasses.dataclass
@@ -26,6 +34,8 @@ class Outcome:
     entry_bytes: int
     empty_resident_bytes: int
     grown_resident_bytes: int
+    # All resident memory of the full server, except the pages of files.
+    anonymous_bytes: int
 
 
 class Writes:
@@ -33,7 +43,7 @@ class Writes:
 
     def __init__(self, mix, megabytes):
         draws = random.Random(1)
-        noise = memoryview(draws.randbytes(8 * MB))
+        noise = memoryview(draws.randbytes(NOISE_BYTES))
         # The bytes of each entry by the number of its key, and pairs of encoded requests and their number.
         self.sizes, self.batches = [], []
         total_bytes = 0
@@ -41,22 +51,50 @@ class Writes:
             requests, end_bytes = [], total_bytes + BATCH_BYTES
             while total_bytes < end_bytes:
                 length = min(int(MIXES[mix](draws)), MB)
-                start = int(draws.random() * (len(noise) - length))
-                value = noise[start : start + length]
-                requests.append(b"*3\r\n$3\r\nSET\r\n$10\r\n%010d\r\n$%d\r\n%s\r\n" % (len(self.sizes), length, value))
+                requests.append(encode_write(len(self.sizes), length, noise, draws))
                 self.sizes.append(length + ENTRY_BYTES)
                 total_bytes += self.sizes[-1]
             self.batches.append((b"".join(requests), len(requests)))
 
-    def measure(self, cache):
-        time.sleep(START_S)
-        empty_bytes, began = cache.status_bytes("VmRSS"), time.monotonic()
+    def send(self, cache):
+        began = time.monotonic()
         for number, (requests, count) in enumerate(self.batches):
             time.sleep(max(0, began + FILLINGS * number / len(self.batches) - time.monotonic()))
             cache.send_writes([requests], count)
-        grown_bytes = cache.status_bytes("VmRSS") - empty_bytes
-        held, cursor = set(), None
-        while cursor != b"0":
-            cursor, keys = cache.client.call("SCAN", cursor or 0, "COUNT", 1000)
-            held.update(map(int, keys))
-        return Outcome(sum(self.sizes[number] for number in held), empty_bytes, grown_bytes)
+
+
+class Replay:
+    """A real trace with random values. Each request is a GET, and each miss is followed by a SET."""
+
+    def __init__(self, path):
+        self.requests = read_requests(path)
+        self.sizes = {key: length + ENTRY_BYTES for key, length in self.requests.sizes.items()}
+        self.noise = memoryview(random.Random(1).randbytes(NOISE_BYTES))
+
+    def send(self, cache):
+        draws, began, count = random.Random(1), time.monotonic(), len(self.requests.keys)
+        for start in range(0, count, BATCH_REQUESTS):
+            time.sleep(max(0, began + FILLINGS * start / count - time.monotonic()))
+            keys = dict.fromkeys(self.requests.keys[start : start + BATCH_REQUESTS])
+            cache.client.socket.sendall(b"".join(GET % key for key in keys))
+            missing = [key for key in keys if cache.client.read() == b"$-1"]
+            writes = [encode_write(key, self.requests.sizes[key], self.noise, draws) for key in missing]
+            cache.send_writes([b"".join(writes)], len(writes))
+
+
+def encode_write(key, length, noise, draws):
+    start = int(draws.random() * (len(noise) - length))
+    return SET % (key, length, noise[start : start + length])
+
+
+def measure(workload, cache):
+    """Sends `Writes` or a `Replay` to a new server."""
+    time.sleep(START_S)
+    empty_bytes = cache.status_bytes("VmRSS")
+    workload.send(cache)
+    grown_bytes, anonymous_bytes = cache.status_bytes("VmRSS") - empty_bytes, cache.status_bytes("RssAnon")
+    held, cursor = set(), None
+    while cursor != b"0":
+        cursor, keys = cache.client.call("SCAN", cursor or 0, "COUNT", 1000)
+        held.update(map(int, keys))
+    return Outcome(sum(workload.sizes[key] for key in held), empty_bytes, grown_bytes, anonymous_bytes)
