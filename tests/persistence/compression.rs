@@ -11,7 +11,8 @@ use crate::snapshots::directory;
 use crate::support::compression::NEVER;
 use crate::support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed};
 use crate::support::frame::Frame;
-use crate::support::server::Server;
+use crate::support::server::{Server, steady};
+use larder::base::rng::Rng;
 use larder::persistence::save::SLOTS_FIELD;
 use larder::store::compression::snapshot::DICTIONARY_FIELD;
 
@@ -49,6 +50,29 @@ fn a_full_server_keeps_its_keys_over_a_restart() {
     let restarted = start_loaded(&[SMALL_SERVER, &["--dir", &dir]].concat());
     full.assert_kept_by(&restarted);
     assert_eq!(count(&mut restarted.connect(), "compression_trainings"), 0, "{}", restarted.output());
+}
+
+/// The load frees many pages, which must not count as memory that the keys need. A smaller limit returns them at once.
+#[test]
+fn a_full_server_keeps_values_that_do_not_shrink_after_a_restart() {
+    let (_dir, dir) = directory();
+    let flags = ["--maxmemory", "48mb", "--threads", "4", "--compression", "auto", "--dir", &dir];
+    let mut server = start_loaded(&flags);
+    let mut client = server.connect();
+    let mut rng = Rng::seeded(1);
+    let noise: Vec<u8> = (0..1 << 20).map(|_| rng.next_u64() as u8).collect();
+    for number in 0..600 {
+        let value = &noise[rng.below(800_000) as usize..][..20_000 + rng.below(180_000) as usize];
+        assert_eq!(client.cmd(&[b"SET", number.to_string().as_bytes(), value]).text(), "OK");
+    }
+    assert!(count(&mut client, "evicted_keys") > 0);
+    let keys = steady("the number of keys", || client.line("DBSIZE").integer());
+    assert!(server.terminate().success(), "{}", server.output());
+
+    let restarted = start_loaded(&flags);
+    let mut client = restarted.connect();
+    let kept = steady("the number of keys", || client.line("DBSIZE").integer());
+    assert!(kept * 100 >= keys * 99, "{kept} of {keys} keys\n{}", restarted.output());
 }
 
 fn has_field(snapshot: &[u8], name: &str) -> bool {

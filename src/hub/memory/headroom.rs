@@ -2,9 +2,9 @@
 //!
 //! `maxmemory` limits the counted size of the data. Fragmentation, allocator metadata, client buffers and scripts
 //! come on top, and a container is killed for the sum. So resident memory may grow by `maxmemory`,
-//! 1/`ALLOWANCE_DIVISOR` of it and `ALLOWANCE_BYTES`. Beyond that target, the reserve grows and the store
-//! evicts keys. Neither the pages of the program's file nor the start of its threads count as growth. Together they
-//! would use up the allowance, and a small cache would lose an eighth of its keys.
+//! 1/`ALLOWANCE_DIVISOR` of it and `ALLOWANCE_BYTES`. Beyond that target, freed pages return to the system. If that
+//! is not enough, the reserve grows and the store evicts keys. Neither the pages of the program's file nor the start of its
+//! threads count as growth. Together they would use up the allowance, and a small cache would lose an eighth of its keys.
 //!
 //! The reserve shrinks while resident memory is below its target. A new server has none, so that it has room for the keys of
 //! any full server with the same limit.
@@ -141,7 +141,14 @@ impl MemoryHeadroom {
         let client_bytes = needed_bytes
             .max(recent_bytes - recent_bytes.div_ceil(CLIENTS_RELEASE_DIVISOR))
             .min(client_reserve_bytes(u64::MAX, limit_bytes));
-        let grown_bytes = self.grown_bytes();
+        // This comes before the measurement, because the load may end in between.
+        let is_restoring = keyspace.is_restoring();
+        let mut grown_bytes = self.grown_bytes();
+        // No key must be evicted for freed pages. jemalloc may keep those of a load or a burst for seconds.
+        if limit_bytes >= LIMIT_MIN_BYTES && grown_bytes > target_bytes(limit_bytes) {
+            let _ = allocator::purge();
+            grown_bytes = self.grown_bytes();
+        }
         last.is_tight = limit_bytes != 0 && grown_bytes + ALLOWANCE_BYTES > limit_bytes / TIGHT_DIVISOR;
         self.set_client_bytes(&mut last, client_bytes);
         let before_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes + last.spare_bytes);
@@ -153,7 +160,10 @@ impl MemoryHeadroom {
         if evicted > 0 || has_spilled {
             keyspace.set_rebalanced(false);
         }
-        let next_bytes = if keyspace.is_rebalanced() {
+        let next_bytes = if is_restoring {
+            // The buffers of the load are gone when a reserve would take effect.
+            0
+        } else if keyspace.is_rebalanced() {
             reserved_bytes_after_rebalance(before_bytes, grown_bytes, limit_bytes)
         } else {
             next_reserved_bytes(before_bytes, grown_bytes, limit_bytes)
@@ -248,13 +258,17 @@ fn client_reserve_bytes(client_bytes: u64, limit_bytes: u64) -> u64 {
     excess_bytes.saturating_add(excess_bytes / 2).min(max_bytes)
 }
 
+/// The growth of resident memory that a limit allows.
+fn target_bytes(limit_bytes: u64) -> u64 {
+    limit_bytes.saturating_add(limit_bytes / ALLOWANCE_DIVISOR).saturating_add(ALLOWANCE_BYTES)
+}
+
 /// The next reserve, from the present one and the growth of resident memory since the start.
 fn next_reserved_bytes(reserved_bytes: u64, grown_bytes: u64, limit_bytes: u64) -> u64 {
     if limit_bytes < LIMIT_MIN_BYTES {
         return 0;
     }
-    let target_bytes =
-        limit_bytes.saturating_add(limit_bytes / ALLOWANCE_DIVISOR).saturating_add(ALLOWANCE_BYTES);
+    let target_bytes = target_bytes(limit_bytes);
     let rise = grown_bytes.saturating_sub(target_bytes) / GROWTH_DIVISOR;
     let fall = target_bytes.saturating_sub(grown_bytes).div_ceil(RELEASE_DIVISOR);
     (reserved_bytes + rise).saturating_sub(fall).min(limit_bytes / RESERVED_MAX_DIVISOR)

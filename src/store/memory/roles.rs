@@ -141,7 +141,7 @@ impl Keyspace {
     }
 
     /// Whether a restore has begun, and has not ended.
-    pub(crate) fn is_restoring(&self) -> bool {
+    pub fn is_restoring(&self) -> bool {
         self.roles.is_restoring.load(Ordering::Relaxed)
     }
 
