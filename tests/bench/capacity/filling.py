@@ -74,7 +74,8 @@ class Cache(Server):
     """A server with a limit, and one connection to it."""
 
     def __init__(self, program, megabytes, threads, *flags):
-        own = [] if is_peer(program) else ["--threads", threads]
+        self.is_peer = is_peer(program)
+        own = [] if self.is_peer else ["--threads", threads]
         super().__init__(program, "--maxmemory", f"{megabytes}mb", "--maxmemory-policy", "allkeys-lru", *own, *flags)
 
     def __enter__(self):

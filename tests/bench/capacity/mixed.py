@@ -79,7 +79,11 @@ class Replay:
             cache.client.socket.sendall(b"".join(GET % key for key in keys))
             missing = [key for key in keys if cache.client.read() == b"$-1"]
             writes = [encode_write(key, self.requests.sizes[key], self.noise, draws) for key in missing]
-            cache.send_writes([b"".join(writes)], len(writes))
+            cache.client.socket.sendall(b"".join(writes))
+            refusals = [reply for reply in (cache.client.read() for _ in writes) if reply != b"+OK"]
+            # With 8 MB, Redis 8.8 refuses a few writes with OOM. An application would go on, too.
+            if refusals and not cache.is_peer:
+                raise SystemExit(f"Larder refused a write: {refusals[0]}")
 
 
 def encode_write(key, length, noise, draws):
