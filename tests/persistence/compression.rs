@@ -60,10 +60,10 @@ fn a_full_server_keeps_values_that_do_not_shrink_after_a_restart() {
     let mut server = start_loaded(&flags);
     let mut client = server.connect();
     let mut rng = Rng::seeded(1);
-    let noise: Vec<u8> = (0..1 << 20).map(|_| rng.next_u64() as u8).collect();
     for number in 0..600 {
-        let value = &noise[rng.below(800_000) as usize..][..20_000 + rng.below(180_000) as usize];
-        assert_eq!(client.cmd(&[b"SET", number.to_string().as_bytes(), value]).text(), "OK");
+        let mut value = vec![0; 20_000 + rng.below(180_000) as usize];
+        rand::fill(&mut value[..]);
+        assert_eq!(client.cmd(&[b"SET", number.to_string().as_bytes(), &value]).text(), "OK");
     }
     assert!(count(&mut client, "evicted_keys") > 0);
     let keys = steady("the number of keys", || client.line("DBSIZE").integer());
