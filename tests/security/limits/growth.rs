@@ -62,7 +62,8 @@ fn a_script_in_a_full_cache_may_add_a_quarter() {
 fn without_eviction_small_scripts_end_or_do_not_begin() {
     let server = Server::start(&["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"]);
     let mut client = server.connect();
-    client.check("SETRANGE large 27999999 x", "28000000");
+    // The ceiling is 40 MB. The string has 28 MB, and the transaction would add 13 MB.
+    client.check("SETRANGE large 29360127 x", "29360128");
     client.check("MULTI", "OK");
     for number in 0..13 {
         assert_eq!(
