@@ -23,6 +23,7 @@ use larder_hub::Hub;
 use larder_hub::cache::rules::RuleReader;
 use larder_hub::clients::blocked::BlockedKey;
 use larder_hub::clients::flag;
+use larder_hub::memory::headroom::Turnover;
 use larder_hub::stats::usage::Sampler;
 use larder_hub::stats::workers::WorkerStats;
 use larder_hub::tracking::PendingInvalidations;
@@ -95,6 +96,8 @@ pub struct WorkerState {
     pub has_exec_found_no_room: bool,
     /// Only `command::data::growth` uses it.
     pub growth: Growth,
+    /// The writes until this thread's next check of resident memory.
+    pub turnover: Turnover,
     /// Wait of the last command, if that blocks. The caller of `execute` takes it.
     pub pending_wait: Option<PendingWait>,
     /// The blocked or offloaded command, and the slot of its keys.
@@ -163,6 +166,7 @@ impl WorkerLocal {
             touched_data: false,
             has_exec_found_no_room: false,
             growth: Growth::default(),
+            turnover: Turnover::default(),
             pending_wait: None,
             waiting_command: None,
             ready_keys: VecDeque::new(),

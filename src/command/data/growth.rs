@@ -125,7 +125,9 @@ fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
     }
     cx.worker.growth.estimated_bytes += bytes;
     if bytes >= EVICTION_MIN_BYTES {
-        cx.hub.process.memory_headroom.before_large_write(&cx.hub.keyspace, bytes);
+        let headroom = &cx.hub.process.memory_headroom;
+        headroom.purge_gaps(&cx.hub.keyspace);
+        headroom.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, bytes);
     }
     Ok(())
 }

@@ -75,13 +75,12 @@ fn check_memory(
         check_pinned_keys(&worker.hub, session, command, args)?;
     }
     if bytes >= EVICTION_MIN_BYTES {
-        return make_room_for_large(worker, session, command, args);
+        make_room_for_large(worker, session, command, args)?;
+    } else if worker.hub.keyspace.is_full_for(session.db) {
+        evict(worker, session.db, command, args, 0)?;
     }
-    if worker.hub.keyspace.is_full_for(session.db) {
-        evict(worker, session.db, command, args, 0)
-    } else {
-        Ok(())
-    }
+    worker.hub.process.memory_headroom.count_write(&worker.hub.keyspace, &mut worker.state.turnover, bytes);
+    Ok(())
 }
 
 /// Rejects a write of pinned keys that have filled their share, unless compression makes room for it.
@@ -118,7 +117,7 @@ fn make_room_for_large(
     if element_bytes > keyspace.room_bytes(0, false) {
         return Err(Error::OutOfMemory.into());
     }
-    worker.hub.process.memory_headroom.before_large_write(keyspace, wanted_bytes);
+    worker.hub.process.memory_headroom.purge_gaps(keyspace);
     Ok(())
 }
 

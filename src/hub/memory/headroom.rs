@@ -13,9 +13,9 @@
 //! grows as soon as a client reports more, and shrinks slowly. While it exceeds the allowance, freed pages return to the
 //! system at once. The buffers of evicted clients would otherwise add a fifth of `maxmemory` for a moment.
 //!
-//! Large writes can replace the whole cache between two adjustments. Their threads often cannot reuse the freed pages, which belong
-//! to the arenas of other threads. So such writes check the resident memory themselves, and return those pages at once.
-//! Reads of the flash tier do the same, because they replace the values that another thread has loaded from a snapshot.
+//! Fast writes can replace the whole cache between two adjustments, and the next values often cannot reuse the freed pages. So
+//! the threads that write check resident memory, too, and return those pages when there are too many. Reads of the flash tier
+//! count as writes, because they replace other values in memory.
 //!
 //! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
 //! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
@@ -60,12 +60,12 @@ const GROWTH_DIVISOR: u64 = 4;
 /// Part of the unused headroom that each adjustment releases from the reserve.
 const RELEASE_DIVISOR: u64 = 16;
 
-/// Large writes check the resident memory each time they have added this part of `maxmemory`, and at least `ALLOWANCE_BYTES`.
-/// Resident memory may exceed `maxmemory` by as much before they return the freed pages.
-const TURNOVER_DIVISOR: u64 = 8;
-/// The same for reads of the flash tier. Two such parts are within the bound of 1.1 times `maxmemory`, and page faults cost little
-/// beside a disk.
-const INSTALL_TURNOVER_DIVISOR: u64 = 20;
+/// A thread checks resident memory each time it has written this part of `maxmemory`,
+const TURNOVER_DIVISOR: u64 = 128;
+/// but at least these bytes, because a check takes about as long as a write of 20 KB.
+const TURNOVER_MIN_BYTES: u64 = 512 << 10;
+/// That check tolerates this part of `maxmemory` as an excess, if the target allows less. Large values then reuse more freed pages.
+const TOLERATED_DIVISOR: u64 = 12;
 /// The data grows by this much between two purges of the gaps behind large values.
 const PEAK_STEP_BYTES: u64 = 4 << 20;
 
@@ -77,12 +77,16 @@ pub struct MemoryHeadroom {
     empty_bytes: AtomicU64,
     /// The part of the reserve for clients. It changes under the lock of `last`.
     client_bytes: AtomicU64,
-    /// The bytes of large writes since their last check.
-    written_bytes: AtomicU64,
     /// The size of the data at the last purge of gaps.
     purged_peak_bytes: AtomicU64,
     /// A purge holds this lock, too. It changes the allocator's settings for a moment, so it must not overlap with an adjustment.
     last: Mutex<LastAdjustment>,
+}
+
+/// The bytes that one thread may still write before it checks resident memory.
+#[derive(Debug, Default)]
+pub struct Turnover {
+    remaining_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -110,7 +114,6 @@ impl MemoryHeadroom {
             baseline_bytes: OS.resident_bytes(),
             empty_bytes: AtomicU64::new(OS.anonymous_bytes()),
             client_bytes: AtomicU64::new(0),
-            written_bytes: AtomicU64::new(0),
             purged_peak_bytes: AtomicU64::new(0),
             last: Mutex::default(),
         }
@@ -190,26 +193,22 @@ impl MemoryHeadroom {
         needed_bytes > 0 && keyspace.reserved_bytes() > 0
     }
 
-    /// Counts a large write before it takes its memory. Returns freed pages to the system if the server has too many.
-    pub fn before_large_write(&self, keyspace: &Keyspace, bytes: usize) {
-        self.purge_gaps(keyspace.counted_bytes());
-        self.count_turnover(keyspace, bytes, TURNOVER_DIVISOR);
-    }
-
-    /// As [`Self::before_large_write`], for values that return from the flash tier.
-    pub fn before_install(&self, keyspace: &Keyspace, bytes: usize) {
-        self.count_turnover(keyspace, bytes, INSTALL_TURNOVER_DIVISOR);
-    }
-
-    fn count_turnover(&self, keyspace: &Keyspace, bytes: usize, divisor: u64) {
-        let limit_bytes = keyspace.limit_bytes();
-        let step_bytes = (limit_bytes / divisor).max(ALLOWANCE_BYTES);
-        let bytes = bytes as u64;
-        if limit_bytes == 0 || self.written_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes < step_bytes {
-            return;
+    /// Counts a write before it takes its memory. From time to time, returns freed pages to the system if the server has too many.
+    #[inline]
+    pub fn count_write(&self, keyspace: &Keyspace, turnover: &mut Turnover, bytes: usize) {
+        turnover.remaining_bytes = turnover.remaining_bytes.saturating_sub(bytes);
+        if turnover.remaining_bytes == 0 {
+            self.check_between_adjustments(keyspace.limit_bytes(), turnover);
         }
-        self.written_bytes.store(0, Ordering::Relaxed);
-        if self.grown_bytes() > limit_bytes.saturating_add(step_bytes)
+    }
+
+    #[cold]
+    fn check_between_adjustments(&self, limit_bytes: u64, turnover: &mut Turnover) {
+        turnover.remaining_bytes = (limit_bytes / TURNOVER_DIVISOR).max(TURNOVER_MIN_BYTES) as usize;
+        let tolerated_bytes = limit_bytes.saturating_add(limit_bytes / TOLERATED_DIVISOR);
+        // A small cache keeps no freed pages, and one without a limit has no target.
+        if limit_bytes > SMALL_LIMIT_BYTES
+            && self.grown_bytes() > target_bytes(limit_bytes).max(tolerated_bytes)
             && let Some(_alone) = self.last.try_lock()
         {
             // After a failure the pages return a little later.
@@ -217,10 +216,13 @@ impl MemoryHeadroom {
         }
     }
 
+    /// Call it before a large write takes its memory.
+    ///
     /// When jemalloc takes new pages for a large value, it keeps the rest of the size class as freed pages, although they
     /// were never touched. The next values would move into these gaps, with page faults for up to a quarter of the data.
     /// So the gaps are purged while the data grows to a new peak, when there is little else to reuse.
-    fn purge_gaps(&self, data_bytes: u64) {
+    pub fn purge_gaps(&self, keyspace: &Keyspace) {
+        let data_bytes = keyspace.counted_bytes();
         if data_bytes >= self.purged_peak_bytes.load(Ordering::Relaxed) + PEAK_STEP_BYTES
             && let Some(_alone) = self.last.try_lock()
         {

@@ -5,7 +5,7 @@
 //! - [`import_monitor`]: warns of imports that do not fit into memory
 
 pub mod allocator;
-pub(crate) mod headroom;
+pub mod headroom;
 pub(crate) mod import_monitor;
 
 use crate::Hub;

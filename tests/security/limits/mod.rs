@@ -3,6 +3,7 @@
 //! Resident memory stays within `maxmemory`, a quarter and 32 MB. A hostile client gets only errors that name a limit, or is
 //! disconnected. A quiet client at the same entrance, which shares the gateway's links, sees no error.
 
+mod freed_pages;
 mod growth;
 mod ways;
 
@@ -142,14 +143,16 @@ fn collect_errors(reply: Frame, errors: &mut Vec<String>) {
     }
 }
 
+/// A size in the status of a process, such as `VmHWM:`.
+fn status_bytes(process: u32, field: &str) -> usize {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("a status");
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("a field");
+    line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") << 10
+}
+
 /// The highest resident memory of a process since the last reset.
 fn peak_bytes(process: u32) -> usize {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("a status");
-    let bytes = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("a field");
-        line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") << 10
-    };
-    bytes("VmHWM:") - bytes("RssFile:").saturating_sub(CODE_MAX_BYTES)
+    status_bytes(process, "VmHWM:") - status_bytes(process, "RssFile:").saturating_sub(CODE_MAX_BYTES)
 }
 
 fn check_ways(ways: &[Way], entrances: &[Entrance], processes: &[u32]) {

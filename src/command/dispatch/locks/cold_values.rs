@@ -137,7 +137,7 @@ pub(crate) fn install<'r>(
     }
     cx.hub.keyspace.count_blocking_reads(unfinished);
     let installed_bytes = bytes.saturating_sub(cx.worker.growth.estimated_bytes);
-    cx.hub.process.memory_headroom.before_install(&cx.hub.keyspace, installed_bytes);
+    cx.hub.process.memory_headroom.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, installed_bytes);
     // The end of the request evicts for the values, also for small ones, because no write may follow.
     cx.worker.growth.estimated_bytes = bytes.max(EVICTION_MIN_BYTES);
     for key in &keys {
