@@ -60,7 +60,6 @@ use larder_store::keyspace::Keyspace;
 /// Runs the server until shutdown; SIGHUP calls `reopen_log`, and reloads users and certificates.
 /// The error is one line with the reason why the start failed, or why the process had to stop.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
-    allocator::set_page_release(allocator::PageRelease::default());
     // This precedes the warnings, one of which advises removing the file.
     let new_hub =
         |config, clock| build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::from_entropy());

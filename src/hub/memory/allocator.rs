@@ -52,10 +52,9 @@ const LATE_PAGES_MS: isize = 2_000;
 const KEPT_PAGES_MS: isize = 10_000;
 
 /// When freed pages return to the system.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PageRelease {
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PageRelease {
     /// After `LATE_PAGES_MS`.
-    #[default]
     Late,
     /// After `FREED_PAGES_MS`, so that the next allocations can reuse them.
     Delayed,
@@ -64,7 +63,9 @@ pub enum PageRelease {
 }
 
 /// Sets when freed pages return to the system, unless `MALLOC_CONF` is set.
-pub fn set_page_release(release: PageRelease) {
+///
+/// Call it regularly. An arena that a thread is just creating misses the setting, and a purge may restore the former one.
+pub(crate) fn set_page_release(release: PageRelease) {
     let decay_ms = match release {
         PageRelease::Late => LATE_PAGES_MS,
         PageRelease::Delayed => FREED_PAGES_MS,
@@ -76,11 +77,10 @@ pub fn set_page_release(release: PageRelease) {
     let arenas = 0..arenas::narenas::read().unwrap_or(0);
     let names = arenas.map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
     for name in names.chain(["arenas.dirty_decay_ms\0".to_owned()]) {
-        if matches!(Access::<isize>::read(name.name()), Ok(KEPT_PAGES_MS)) {
-            continue;
+        // An arena that does not exist yet has no setting. Writing the same time again would restart the decay.
+        if Access::<isize>::read(name.name()).is_ok_and(|ms| ms != decay_ms && ms != KEPT_PAGES_MS) {
+            let _ = Access::<isize>::write(name.name(), decay_ms);
         }
-        // Arenas that do not exist yet refuse the setting and use the default on creation.
-        let _ = Access::<isize>::write(name.name(), decay_ms);
     }
 }
 

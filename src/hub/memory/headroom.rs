@@ -100,7 +100,6 @@ struct LastAdjustment {
     spilled: u64,
     /// Whether resident memory was near enough to the limit that freed pages must return soon.
     is_tight: bool,
-    release: PageRelease,
     /// Whether this node has been in a cluster with replicas.
     has_replicas: bool,
     /// The part of the reserve that a rebalance may use.
@@ -153,7 +152,7 @@ impl MemoryHeadroom {
             grown_bytes = self.grown_bytes();
         }
         last.is_tight = limit_bytes != 0 && grown_bytes + ALLOWANCE_BYTES > limit_bytes / TIGHT_DIVISOR;
-        self.set_client_bytes(&mut last, client_bytes);
+        self.set_client_bytes(&last, client_bytes);
         let before_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes + last.spare_bytes);
         // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
         let grown_bytes = grown_bytes + (client_bytes - needed_bytes);
@@ -183,11 +182,11 @@ impl MemoryHeadroom {
         let limit_bytes = keyspace.limit_bytes();
         let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);
         if needed_bytes > self.client_bytes.load(Ordering::Relaxed)
-            && let Some(mut last) = self.last.try_lock().filter(|last| last.limit_bytes == limit_bytes)
+            && let Some(last) = self.last.try_lock().filter(|last| last.limit_bytes == limit_bytes)
         {
             let kept_bytes =
                 keyspace.reserved_bytes().saturating_sub(self.client_bytes.load(Ordering::Relaxed));
-            self.set_client_bytes(&mut last, needed_bytes);
+            self.set_client_bytes(&last, needed_bytes);
             keyspace.reserve_bytes(limit_bytes, kept_bytes + needed_bytes);
         }
         needed_bytes > 0 && keyspace.reserved_bytes() > 0
@@ -236,7 +235,7 @@ impl MemoryHeadroom {
         OS.anonymous_bytes().saturating_sub(self.empty_bytes.load(Ordering::Relaxed))
     }
 
-    fn set_client_bytes(&self, last: &mut LastAdjustment, bytes: u64) {
+    fn set_client_bytes(&self, last: &LastAdjustment, bytes: u64) {
         let is_small = (1..=SMALL_LIMIT_BYTES).contains(&last.limit_bytes);
         let release = if is_small || bytes > last.limit_bytes / ALLOWANCE_DIVISOR {
             PageRelease::Immediate
@@ -245,9 +244,7 @@ impl MemoryHeadroom {
         } else {
             PageRelease::Late
         };
-        if std::mem::replace(&mut last.release, release) != release {
-            set_page_release(release);
-        }
+        set_page_release(release);
         self.client_bytes.store(bytes, Ordering::Relaxed);
     }
 }

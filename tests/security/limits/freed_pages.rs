@@ -8,7 +8,7 @@ use larder::base::rng::Rng;
 
 use super::{MEGABYTE, status_bytes};
 use crate::support::client::encode;
-use crate::support::server::Server;
+use crate::support::server::{Server, wait_until};
 
 const WRITERS: usize = 4;
 /// The writes amount to this multiple of `maxmemory`.
@@ -70,4 +70,22 @@ fn short_values_stay_within_the_bound() {
 #[test]
 fn long_values_stay_within_the_bound() {
     check_peak(192, "1", &(100.0..1_000_000.0));
+}
+
+/// Threads create their arenas while the server first tells jemalloc when to return freed pages. In some starts, they overlap.
+#[test]
+fn each_arena_of_a_small_cache_returns_freed_pages_at_once() {
+    for _ in 0..30 {
+        let server = Server::start(&["--maxmemory", "32mb", "--threads", "2"]);
+        let mut client = server.connect();
+        wait_until("all arenas have a decay time of 0", || {
+            let report = client.line("MEMORY MALLOC-STATS").text();
+            let rows = report.lines().filter_map(|line| line.trim().strip_prefix("dirty:"));
+            // The sum of all arenas has no time.
+            let times: Vec<u64> =
+                rows.filter_map(|row| row.split_whitespace().next()?.parse().ok()).collect();
+            assert!(!times.is_empty(), "{report}");
+            times.iter().all(|time| *time == 0)
+        });
+    }
 }
