@@ -183,7 +183,8 @@ fn the_page_of_an_idle_server_is_complete() {
 fn the_numbers_of_a_server_appear_as_values() {
     let mut server = used_server();
     let exporter = Exporter::new(&server.hub);
-    exporter.render();
+    // The kernel reports CPU time in ticks of 10 ms, and this test may need less than one.
+    wait_until("a tick of CPU time", || series(&exporter.render())["process_cpu_seconds_total"] > 0.0);
     let page = exporter.render();
     let node_info = format!("larder_node_info{{node=\"{}\"}}", server.hub.node_name());
     let expected = [
@@ -221,8 +222,7 @@ fn the_numbers_of_a_server_appear_as_values() {
         (r#"larder_prefix_load_duration_seconds_sum{prefix="a\\\"\\xff:",db="all"}"#, 0.2),
     ];
     check_values(&page, &expected);
-    for name in ["process_cpu_seconds_total", "process_open_fds", "process_max_fds", "larder_tracking_bytes"]
-    {
+    for name in ["process_open_fds", "process_max_fds", "larder_tracking_bytes"] {
         assert!(series(&page)[name] > 0.0, "{name}");
     }
     assert!(!page.contains("command=\"ping\""), "unused commands have no series");
