@@ -34,7 +34,8 @@ const LUA_LIMIT_MIN: u64 = 1 << 20;
 const SHARDS_PER_WORKER: usize = 8;
 /// Minimum memory per shard when `shards` is 0. With values of mixed sizes, each shard has about 400 KB of free cells.
 const SHARD_BYTES_MIN: u64 = 8 << 20;
-/// The same with a single worker, which waits only for background threads. Mixed sizes fill 95 % of such a shard, not 91 %.
+/// Minimum memory per shard with a single worker, which rarely waits for a lock and so needs few shards. Larger shards have
+/// fewer free cells: values of mixed sizes fill 95 % of this size, and 91 % of [`SHARD_BYTES_MIN`].
 const SINGLE_WORKER_SHARD_BYTES_MIN: u64 = 32 << 20;
 
 macro_rules! parameters {

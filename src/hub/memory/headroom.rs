@@ -13,9 +13,9 @@
 //! grows as soon as a client reports more, and shrinks slowly. While it exceeds the allowance, freed pages return to the
 //! system at once. The buffers of evicted clients would otherwise add a fifth of `maxmemory` for a moment.
 //!
-//! Fast writes can replace the whole cache between two adjustments, and the next values often cannot reuse the freed pages. So
-//! the threads that write check resident memory, too, and return those pages when there are too many. Reads of the flash tier
-//! count as writes, because they replace other values in memory.
+//! A timer adjusts the reserve a few times per second. In between, fast writes can evict many values, and new values often do not
+//! fit into the freed pages. So each thread that writes also checks resident memory, and returns freed pages to the system if it
+//! is too high. A value that is read back from the flash tier counts as a write, because it displaces other values.
 //!
 //! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
 //! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
@@ -60,11 +60,12 @@ const GROWTH_DIVISOR: u64 = 4;
 /// Part of the unused headroom that each adjustment releases from the reserve.
 const RELEASE_DIVISOR: u64 = 16;
 
-/// A thread checks resident memory each time it has written this part of `maxmemory`,
+/// A thread checks resident memory each time it has written `maxmemory` divided by this.
 const TURNOVER_DIVISOR: u64 = 128;
-/// but at least these bytes, because a check takes about as long as a write of 20 KB.
+/// The least that a thread writes between two checks. Each check reads a file of `/proc`.
 const TURNOVER_MIN_BYTES: u64 = 512 << 10;
-/// That check tolerates this part of `maxmemory` as an excess, if the target allows less. Large values then reuse more freed pages.
+/// A check purges only if resident memory is above its target, and also exceeds `maxmemory` by `maxmemory` divided by this.
+/// An earlier purge would cost a large cache many page faults, because large values could not reuse the freed pages.
 const TOLERATED_DIVISOR: u64 = 12;
 /// The data grows by this much between two purges of the gaps behind large values.
 const PEAK_STEP_BYTES: u64 = 4 << 20;
@@ -83,7 +84,7 @@ pub struct MemoryHeadroom {
     last: Mutex<LastAdjustment>,
 }
 
-/// The bytes that one thread may still write before it checks resident memory.
+/// The countdown of one thread: the bytes that it may still write before it checks resident memory.
 #[derive(Debug, Default)]
 pub struct Turnover {
     remaining_bytes: usize,
@@ -205,7 +206,7 @@ impl MemoryHeadroom {
     fn check_between_adjustments(&self, limit_bytes: u64, turnover: &mut Turnover) {
         turnover.remaining_bytes = (limit_bytes / TURNOVER_DIVISOR).max(TURNOVER_MIN_BYTES) as usize;
         let tolerated_bytes = limit_bytes.saturating_add(limit_bytes / TOLERATED_DIVISOR);
-        // A small cache keeps no freed pages, and one without a limit has no target.
+        // Up to `SMALL_LIMIT_BYTES`, jemalloc returns freed pages at once. This also skips a limit of 0, which means none.
         if limit_bytes > SMALL_LIMIT_BYTES
             && self.grown_bytes() > target_bytes(limit_bytes).max(tolerated_bytes)
             && let Some(_alone) = self.last.try_lock()
@@ -215,7 +216,7 @@ impl MemoryHeadroom {
         }
     }
 
-    /// Call it before a large write takes its memory.
+    /// Purges the unused pages behind large values. Call it before a large write takes its memory.
     ///
     /// When jemalloc takes new pages for a large value, it keeps the rest of the size class as freed pages, although they
     /// were never touched. The next values would move into these gaps, with page faults for up to a quarter of the data.

@@ -139,7 +139,7 @@ impl Pair {
             self.replica.catch_up(&self.primary, START_MS);
         }
         self.written += count;
-        // A copy keeps its record until the queued writes have replaced it.
+        // An old value of the replica stays readable until the queued disk writes overwrite it, so wait for those.
         drop(self.replica.keyspace.wait_for_flash(usize::MAX / 2));
         maintain(&self.replica.keyspace);
         assert_eq!(stubs(&self.replica.keyspace).values, self.written as u64, "a replica has every key");
