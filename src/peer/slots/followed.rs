@@ -175,9 +175,10 @@ impl SlotOwnership {
     }
 
     /// Whether this node takes copies of slots that need `growth_bytes`. If they do not fit, it purges the outdated
-    /// copies that it will not need, and the primary tries again.
+    /// copies that it will not need, and the primary tries again. After the [eviction delay](super::eviction_delay), any
+    /// copy may displace keys.
     ///
-    /// Slots that this node has had before may displace keys. They have fitted then, so a full node that restarts gets
+    /// Slots that this node has had before may do so at once. They have fitted then, so a full node that restarts gets
     /// all its copies back. So may the slots that it should own, if they belong to its first share or their owner is about
     /// to stop. Other slots move only to even out the shares after a node has left, and that node may return.
     ///
@@ -193,10 +194,14 @@ impl SlotOwnership {
         let held = stored.union(&state.view.table.owned_slots(self.process.id)).hash_part();
         let planned_bytes =
             keyspace.counted_bytes().saturating_sub(databases_bytes) / held.len().max(1) as u64 * missing;
-        if keyspace.admits_copies(growth_bytes, planned_bytes, self.hub.clock.wall_ms()) {
+        if keyspace.has_room_for_copies(growth_bytes, planned_bytes) {
             return true;
         }
-        let needless = copies.outdated.without(slots).without(&copies.planned);
+        // Without eviction, no wait makes room for the copy.
+        if keyspace.evicts() && state.eviction_delay.record_refusal(self.hub.clock.mono_ns() / 1_000_000) {
+            return true;
+        }
+        let needless = state.copies.outdated.without(slots).without(&state.copies.planned);
         self.purge_outdated(&mut state, &needless);
         let table = &state.view.table;
         let mut due = table.slots_due_to(self.process.id);

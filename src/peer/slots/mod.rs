@@ -2,6 +2,7 @@
 //!
 //! - `ownership`: holds the current slot table and decides which slots this node serves
 //! - `copies`, `followed`: the copies that this node has as a replica, and their life cycle
+//! - `eviction_delay`: the time for which a full node refuses new copies
 //! - `claim`: lets the replication threads change copies while the slot table changes
 //! - `pause`: the pause of slots during a hand-over
 //! - `restore`: stops serving for a snapshot, and restores the state of the slots from it
@@ -11,6 +12,7 @@
 pub mod claim;
 pub mod client_notices;
 mod copies;
+mod eviction_delay;
 pub(crate) mod followed;
 pub mod ownership;
 pub mod pause;

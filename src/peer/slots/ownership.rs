@@ -25,6 +25,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::slots::client_notices::SlotLossNotifier;
 use crate::slots::copies::Copies;
+use crate::slots::eviction_delay::EvictionDelay;
 use larder_base::lock::Mutex;
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 use larder_cluster::id::{ClusterId, NodeProcess};
@@ -80,8 +81,7 @@ pub(super) struct OwnershipState {
     pub(super) withheld: SlotSet,
     /// The incarnation whose snapshot this process has restored, until a table lists this process.
     pub(super) predecessor: Option<u64>,
-    /// The most members that a table of this process has had. The table forgets a node without `dir` when it stops.
-    most_members: usize,
+    pub(super) eviction_delay: EvictionDelay,
 }
 
 impl OwnershipState {
@@ -115,7 +115,7 @@ impl SlotOwnership {
             unannounced_losses: SlotSet::default(),
             withheld: SlotSet::default(),
             predecessor: None,
-            most_members: 0,
+            eviction_delay: EvictionDelay::default(),
         };
         Self {
             hub,
@@ -178,11 +178,9 @@ impl SlotOwnership {
         if table.replicas > 0 {
             self.hub.keyspace.set_rebalanced(true);
         }
-        let now_ms = self.hub.clock.wall_ms();
-        self.hub.keyspace.note_table_change(now_ms);
+        self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
         self.hub.keyspace.allow_spills(table.level >= SPILL_LEVEL);
-        state.most_members = state.most_members.max(table.members.len());
-        self.hub.keyspace.set_node_missing(table.present().count() < state.most_members, now_ms);
+        state.eviction_delay.follow(&table);
         self.drop_flushed_copies(&mut state);
         let lost = self.revoke(&mut state, &table);
         // Commands in the lost slots must end before the new view redirects clients to the next owner.

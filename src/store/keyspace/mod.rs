@@ -375,7 +375,7 @@ impl Keyspace {
     }
 
     /// Whether the policy evicts keys.
-    pub(super) fn evicts(&self) -> bool {
+    pub fn evicts(&self) -> bool {
         self.evicts.load(Ordering::Relaxed)
     }
 

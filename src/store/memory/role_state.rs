@@ -31,11 +31,6 @@ pub(crate) struct Roles {
     /// Bytes that replicas ask this node to free.
     pub(super) pressure: AtomicI64,
     pub(super) replica_ceiling: ReplicaCeiling,
-    /// Unix time of the first refused copy, and of the last one.
-    pub(super) crowded_since_ms: AtomicU64,
-    pub(super) refused_ms: AtomicU64,
-    /// Whether fewer members are present than the cluster once had. New copies then wait longer before they evict keys.
-    pub(super) is_node_missing: AtomicBool,
 }
 
 impl Roles {

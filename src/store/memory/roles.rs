@@ -14,10 +14,6 @@
 //! Changes from a primary may always use that excess, because the removals that make room for them may be on their
 //! way. If a node must evict beyond it and finds no key of its own, the change fails.
 //!
-//! A new copy displaces no key at first, because a missing node may return and take its slots. But the nodes of a
-//! cache are usually full, and slots must not stay without replicas for good. So a node that has refused copies
-//! for some minutes evicts its own keys for them. With all nodes present, it waits only while they drop surplus copies.
-//!
 //! After a change of the slot table, writes may use the excess, too, until the first eviction. So a full cluster keeps all
 //! keys while its nodes are replaced, unless the data grows. Without that, a rolling restart costs one key in a hundred.
 //! A node that restarts may use the excess for its snapshot, too ([`Keyspace::begin_restore`]).
@@ -33,11 +29,6 @@ use crate::transfer::dirty_keys::MIGRATION_DB;
 const TOLERATED_SHARE: i64 = 64;
 /// A node has few keys of its own if its copies have this many times more.
 const OWN_SHARE_MIN: u64 = 8;
-/// Time for which copies are refused before they displace keys: while a node is missing, and otherwise.
-const CROWDED_MAX_MS: u64 = 5 * 60 * 1000;
-const CROWDED_COMPLETE_MAX_MS: u64 = 30 * 1000;
-/// Time without a refused copy after which this time starts again.
-const CROWDED_PAUSE_MS: u64 = 60 * 1000;
 
 /// Number of entries and of non-empty slots.
 #[derive(Clone, Copy, Default)]
@@ -116,13 +107,6 @@ impl Keyspace {
         self.roles.table_changed_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Notes whether a node is missing that may return. A change restarts the time for which copies are refused.
-    pub fn set_node_missing(&self, is_missing: bool, now_ms: u64) {
-        if self.roles.is_node_missing.swap(is_missing, Ordering::Relaxed) != is_missing {
-            self.roles.crowded_since_ms.store(now_ms, Ordering::Relaxed);
-        }
-    }
-
     /// Begins or ends the time after a change of the slot table in which writes may use the excess.
     pub fn set_rebalanced(&self, is_rebalanced: bool) {
         self.roles.is_rebalanced.store(is_rebalanced, Ordering::Relaxed);
@@ -157,9 +141,9 @@ impl Keyspace {
         }
     }
 
-    /// Whether this node may receive new copies of about `bytes`. They may use the tolerated excess if the whole
-    /// planned growth of the node, `planned_bytes`, fits into half of it. Call it from one thread.
-    pub fn admits_copies(&self, bytes: u64, planned_bytes: u64, now_ms: u64) -> bool {
+    /// Whether new copies of about `bytes` fit without an eviction. They may use the tolerated excess if the whole
+    /// planned growth of the node, `planned_bytes`, fits into half of it.
+    pub fn has_room_for_copies(&self, bytes: u64, planned_bytes: u64) -> bool {
         let free_bytes = self.excess_bytes().saturating_neg();
         let fits = |bytes: u64, excess: i64| i128::from(bytes) <= i128::from(free_bytes) + i128::from(excess);
         let excess = self.excess_max() / 2;
@@ -168,19 +152,7 @@ impl Keyspace {
             return true;
         }
         // A node that spills makes room without the loss of a key, as long as its file has some.
-        if self.can_spill_for(bytes) {
-            return true;
-        }
-        let refused_ms = self.roles.refused_ms.swap(now_ms, Ordering::Relaxed);
-        // Only refusals without a long pause show that the node stays too full.
-        if now_ms.saturating_sub(refused_ms) > CROWDED_PAUSE_MS {
-            self.roles.crowded_since_ms.store(now_ms, Ordering::Relaxed);
-        }
-        let crowded_ms = now_ms.saturating_sub(self.roles.crowded_since_ms.load(Ordering::Relaxed));
-        let is_node_missing = self.roles.is_node_missing.load(Ordering::Relaxed);
-        let max_ms = if is_node_missing { CROWDED_MAX_MS } else { CROWDED_COMPLETE_MAX_MS };
-        // Without eviction, no wait makes room for the copy.
-        crowded_ms >= max_ms && self.evicts()
+        self.can_spill_for(bytes)
     }
 
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
@@ -401,21 +373,6 @@ mod tests {
         assert!(!is_tight());
     }
 
-    #[test]
-    fn new_copies_displace_keys_only_after_some_minutes() {
-        let keyspace = replica(Policy::AllkeysLru);
-        let admits = |second: u64| keyspace.admits_copies(LIMIT_BYTES / 8, 0, NOW_MS + second * 1000);
-        assert!(admits(0));
-        fill(&keyspace, 0..1_000_000, |_, is_own| is_own, || keyspace.counted_bytes() > FULL_BYTES);
-        keyspace.balance_roles();
-        keyspace.set_node_missing(true, NOW_MS);
-        assert!(!(0..300).any(admits) && admits(300));
-        // After a pause, the time starts again.
-        assert!(!(400..700).any(admits) && admits(700));
-        keyspace.set_node_missing(false, NOW_MS + 700 * 1000);
-        assert!(!(700..730).any(admits) && admits(730), "no node can return");
-    }
-
     /// A restarted node is in this state after it has purged some outdated copies from its snapshot.
     #[test]
     fn new_copies_may_use_the_space_of_removed_keys() {
@@ -427,8 +384,8 @@ mod tests {
         }
         let free_bytes = keyspace.limit_bytes() - keyspace.counted_bytes();
         assert!(free_bytes > keyspace.limit_bytes() / 100, "{free_bytes} bytes are free");
-        assert!(keyspace.admits_copies(free_bytes, LIMIT_BYTES, NOW_MS));
-        assert!(!keyspace.admits_copies(free_bytes + 1, LIMIT_BYTES, NOW_MS));
+        assert!(keyspace.has_room_for_copies(free_bytes, LIMIT_BYTES));
+        assert!(!keyspace.has_room_for_copies(free_bytes + 1, LIMIT_BYTES));
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod database_memory;
 mod database_replicas;
 mod fill_leases;
 mod flush_during_migration;
+mod full_replicas;
 mod gateway_order;
 mod gossip;
 mod links;
