@@ -241,6 +241,12 @@ const _: () =
     assert!(PEER_PUBLISH_MAX_BYTES <= PEER_QUEUE_BYTES && PEER_PUBLISH_MAX_BYTES <= PUBSUB_PEER_QUEUE_BYTES);
 const _: () =
     assert!(PUBSUB_BATCH_BYTES < PUBSUB_MESSAGE_MAX_BYTES && PUBSUB_MESSAGE_MAX_BYTES <= PUBSUB_QUEUE_BYTES);
+/// Longest wait of a departing node until the others do without its vote and its leadership.
+pub const DEMOTION_TIMEOUT_MS: u64 = 5_000;
+/// Longest wait of the leader until former voters know of their demotion.
+pub const DEMOTION_NOTICE_MAX_MS: u64 = 2_000;
+// The voters cannot change during that wait. If the only voter departed meanwhile, the cluster would lose its quorum.
+const _: () = assert!(2 * DEMOTION_NOTICE_MAX_MS < DEMOTION_TIMEOUT_MS);
 /// Raft log entries after which a snapshot is saved and the log truncated.
 pub const RAFT_SNAPSHOT_ENTRIES: u64 = 64;
 /// Raft log entries in one message.

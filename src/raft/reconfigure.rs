@@ -10,6 +10,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
 
+use larder_base::limits::DEMOTION_NOTICE_MAX_MS;
 use larder_cluster::id::NodeId;
 use larder_cluster::voters::VoterCandidate;
 
@@ -146,8 +147,11 @@ impl Consensus {
             return Ok(());
         }
         let goal = now.membership_config.log_id().map(|id| id.index);
-        self.wait_for_metrics(|metrics| unwanted.iter().all(|id| replicated_index(metrics, *id) >= goal))
-            .await;
+        let are_informed =
+            |metrics: &Metrics| unwanted.iter().all(|id| replicated_index(metrics, *id) >= goal);
+        // A former voter may have stopped already. It is removed all the same.
+        let limit = Duration::from_millis(DEMOTION_NOTICE_MAX_MS);
+        let _ = tokio::time::timeout(limit, self.wait_for_metrics(are_informed)).await;
         self.change_membership(MembershipChange::RemoveNodes(unwanted), false).await
     }
 

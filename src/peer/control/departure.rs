@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::table_client::SubmitError;
 use crate::tick;
+use larder_base::limits::DEMOTION_TIMEOUT_MS;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{ChangeError, Member, MembershipState, NewAbsence, TableChange};
 use larder_hub::cluster::AdminError;
@@ -31,8 +32,6 @@ const HAND_OVER_MS: u64 = 5_000;
 const LEASES_WITHOUT_LEADER: u64 = 2;
 /// Part of `cluster-drain-timeout` that a node keeps for its stop.
 const STOP_MS: u64 = 500;
-/// Time limit for the other nodes to do without the vote and the leadership of this one.
-const DEMOTION_TIMEOUT_MS: u64 = 5_000;
 /// Time limit for an unfinished departure, and for the table that shows it, before the node joins again.
 const REJOIN_MS: u64 = DEMOTION_TIMEOUT_MS + 5_000;
 /// Time for which a change is submitted again if no leader responds.

@@ -45,6 +45,8 @@ struct Faults {
 #[derive(Clone)]
 pub struct Net {
     faults: Arc<Mutex<Faults>>,
+    /// The timing of the nodes that start from now on.
+    pub timing: Timing,
 }
 
 struct Line {
@@ -76,7 +78,7 @@ impl Net {
             loss_percent: 0,
             delay_ms: 2,
         };
-        Self { faults: Arc::new(Mutex::new(faults)) }
+        Self { faults: Arc::new(Mutex::new(faults)), timing: TIMING }
     }
 
     /// A network of `count` nodes in one cluster, the first `voters` of which vote.
@@ -106,7 +108,8 @@ impl Net {
         let (from, _) = storage.identity();
         let seed = self.faults.lock().rng.next_u64();
         let line = Arc::new(Line { net: self.clone(), from });
-        let agreement = Consensus::open(storage, line, TIMING, Rng::seeded(seed)).await.expect("it opens");
+        let agreement =
+            Consensus::open(storage, line, self.timing, Rng::seeded(seed)).await.expect("it opens");
         self.faults.lock().nodes.insert(from, agreement.clone());
         agreement
     }

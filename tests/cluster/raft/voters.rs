@@ -1,5 +1,8 @@
 //! Changes of voters, transfer of leadership, and recovery after the loss of a quorum.
 
+use std::time::Duration;
+
+use larder::base::limits::DEMOTION_TIMEOUT_MS;
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::cluster::voters::VoterCandidate;
@@ -87,6 +90,27 @@ fn a_removed_voter_starts_no_election() {
         let gone = net.node(2).status().borrow().clone();
         assert!(!gone.is_voter && gone.leader.is_none(), "{gone:?}");
         adjust(&net, &[0, 1, 2]).await;
+    });
+}
+
+/// Three nodes shrink to one. The second one to leave has the only vote, and stops after a fixed time. All times are virtual.
+#[test]
+fn a_dead_former_voter_does_not_delay_the_next_change_for_a_long_node_timeout() {
+    run(async {
+        let mut net = Net::new(31);
+        net.timing.node_timeout_ms = 15_000;
+        for number in 0..3 {
+            net.open(RaftStorage::in_memory(id(number))).await;
+        }
+        net.bootstrap(&[id(0)], (0..3).map(member).collect()).await;
+        adjust(&net, &[0, 1, 2]).await;
+        net.kill(id(2)).await;
+        let shrink = async {
+            adjust(&net, &[0]).await;
+            adjust(&net, &[1]).await;
+        };
+        let limit = Duration::from_millis(DEMOTION_TIMEOUT_MS);
+        tokio::time::timeout(limit, shrink).await.expect("the vote moves before its node stops");
     });
 }
 
