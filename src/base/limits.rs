@@ -245,7 +245,7 @@ const _: () =
 pub const DEMOTION_TIMEOUT_MS: u64 = 5_000;
 /// Longest wait of the leader until former voters know of their demotion.
 pub const DEMOTION_NOTICE_MAX_MS: u64 = 2_000;
-// The voters cannot change during that wait. If the only voter departed meanwhile, the cluster would lose its quorum.
+// The voters cannot change during that wait. If the only voter departed in that time, the cluster would lose its quorum.
 const _: () = assert!(2 * DEMOTION_NOTICE_MAX_MS < DEMOTION_TIMEOUT_MS);
 /// Raft log entries after which a snapshot is saved and the log truncated.
 pub const RAFT_SNAPSHOT_ENTRIES: u64 = 64;
