@@ -116,6 +116,8 @@ pub struct NodeStatus {
     pub state: NodeState,
     /// Reason for the state, for operators; may be empty.
     pub reason: String,
+    /// The part of `reason` that says why this node cannot vote; empty if it can. It holds with and without a lease.
+    pub vote_failure: String,
     pub leader: Option<NodeId>,
     pub voters: Vec<NodeId>,
     /// A change of the voters has begun, and is not committed yet.
@@ -149,9 +151,11 @@ impl NodeStatus {
     pub fn state(&self, is_leased: bool) -> (NodeState, &str) {
         match self.state {
             NodeState::Discovering | NodeState::Joining | NodeState::LeaseExpired if is_leased => {
-                (NodeState::Serving, "")
+                (NodeState::Serving, &self.vote_failure)
             }
-            NodeState::Serving | NodeState::Draining if !is_leased => (NodeState::LeaseExpired, ""),
+            NodeState::Serving | NodeState::Draining if !is_leased => {
+                (NodeState::LeaseExpired, &self.vote_failure)
+            }
             state => (state, &self.reason),
         }
     }

@@ -176,6 +176,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         cluster_id: table.cluster,
         state,
         reason: status_reason(node, state, &raft, &view),
+        vote_failure: vote_failure(&raft).unwrap_or_default(),
         leader: known_leader(node, &raft),
         voters: known_voters(node, &raft),
         are_voters_changing: is_voter(node, &raft) && (raft.is_joint || raft.is_leaving_joint),
@@ -219,9 +220,12 @@ fn status_reason(node: &Arc<Node>, state: NodeState, raft: &RaftStatus, view: &M
         NodeState::Discovering | NodeState::Joining => not_joined_reason(node),
         _ => node.local().status_reason(),
     };
-    let failure = raft.failure.as_ref().map(|failure| format!("this node cannot vote: {failure}"));
-    let reasons = [Some(reason).filter(|reason| !reason.is_empty()), failure];
+    let reasons = [Some(reason).filter(|reason| !reason.is_empty()), vote_failure(raft)];
     reasons.into_iter().flatten().collect::<Vec<_>>().join("; ")
+}
+
+fn vote_failure(raft: &RaftStatus) -> Option<String> {
+    raft.failure.as_ref().map(|failure| format!("this node cannot vote: {failure}"))
 }
 
 /// The reason that the node has not joined, with a misconfiguration that keeps it apart from other nodes.
