@@ -9,8 +9,9 @@
 
 use larder_cluster::slot_table::SlotTable;
 
-/// The delay while a node is missing, and otherwise.
+/// The delay while a node is missing or about to stop.
 const LONG_DELAY_MS: u64 = 5 * 60 * 1000;
+/// The delay while all nodes are active.
 const SHORT_DELAY_MS: u64 = 30 * 1000;
 /// Time without a refusal after which the copies have found room elsewhere. A primary tries other nodes in between.
 const REFUSAL_GAP_MAX_MS: u64 = 60 * 1000;
