@@ -10,6 +10,7 @@
 //!
 //! `tests/macos` builds the program for macOS on Linux.
 
+mod allocator;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(any(test, not(target_os = "linux")))]
