@@ -2,6 +2,7 @@
 
 use crate::support::client::Client;
 use crate::support::frame::Frame;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 
 /// A server with GUARD, the first reader of each key, and a second one.
@@ -241,7 +242,7 @@ fn waits_in_vain_and_stopped_shapes_are_shown_by_prefix() {
     assert_eq!(waits_of(client, ""), "3 2 1000 []");
     assert_eq!([info(client, "fill_waits"), info(client, "vain_fill_waits")], [3, 2]);
     let sentence = r#"Keys with "revoked:" had 2 waits in vain, of 2 in all. That took 1 s. GUARD has stopped waiting for "revoked:*"."#;
-    let mut advise = std::process::Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut advise = std::process::Command::new(LARDER);
     let advice = advise.args(["advise", "-p", &readers.server.port()]).output().expect("larder runs").stdout;
     assert!(String::from_utf8_lossy(&advice).contains(sentence), "{}", String::from_utf8_lossy(&advice));
 

@@ -7,6 +7,7 @@ mod blocking;
 mod compression;
 mod connection;
 mod counters;
+mod coverage;
 mod dump;
 mod expiry;
 mod fill_leases;

@@ -4,6 +4,7 @@ use larder::base::rules::definition::RULES_MAX;
 
 use crate::support::client::Client;
 use crate::support::frame::Frame;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, both_protocols, wait_until};
 
 #[test]
@@ -70,7 +71,7 @@ fn only_named_keys_may_end_early() {
 #[test]
 fn a_configuration_that_would_end_all_keys_early_names_the_rule_to_write() {
     for flags in [["--ttl-jitter", "10"], ["--prefix-rule", r#""" GUARD yes JITTER 10"#]] {
-        let mut larder = std::process::Command::new(env!("CARGO_BIN_EXE_larder"));
+        let mut larder = std::process::Command::new(LARDER);
         let output = larder.arg("--print-config").args(flags).output().expect("larder runs");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains("page: JITTER 10"), "{error}");

@@ -15,7 +15,7 @@ use crate::support::frame::Frame;
 use crate::support::server::{Server, SetOnDrop, wait_until};
 use crate::support::tool::{self, Finished};
 
-pub const LARDER: &str = env!("CARGO_BIN_EXE_larder");
+pub use crate::support::paths::LARDER;
 pub const LIBRARY: &str = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
 /// Elements of a collection that takes several steps of a snapshot.
 const LARGE: usize = 30_000;

@@ -16,8 +16,8 @@ use std::fs;
 use std::iter;
 use std::path::Path;
 use support::deployed::{self, string};
-use support::docker::path;
 use support::pages::{self, FRONT_PAGE, all_pages, files, is_build, read};
+use support::paths::in_repository;
 
 /// Updates the tables instead of comparing them.
 const UPDATE: &str = "LARDER_TEST_WRITE_README";
@@ -81,8 +81,8 @@ fn hold(page: &str, part: &str, expected: &str) {
     if env::var(UPDATE).is_ok() {
         let written = format!("{}{expected}{}", &text[..start], &text[start + found.len()..]);
         // Other tests may be reading the page, so it is replaced in one step.
-        let new = path(&format!("{page}.new"));
-        let replaced = fs::write(&new, written).and_then(|()| fs::rename(&new, path(page)));
+        let new = in_repository(&format!("{page}.new"));
+        let replaced = fs::write(&new, written).and_then(|()| fs::rename(&new, in_repository(page)));
         replaced.unwrap_or_else(|error| panic!("{page}: {error}"));
         return;
     }
@@ -168,7 +168,8 @@ fn anchor(heading: &str) -> String {
 fn has_target(page: &str, link: &str) -> bool {
     let (file, heading) = link.split_once('#').unwrap_or((link, ""));
     let folder = Path::new(page).parent().unwrap_or(Path::new(""));
-    let target = if file.is_empty() { path(page) } else { path("").join(folder).join(file) };
+    let target =
+        if file.is_empty() { in_repository(page) } else { in_repository("").join(folder).join(file) };
     if heading.is_empty() {
         return target.exists();
     }
@@ -202,7 +203,7 @@ fn links_have_targets() {
 fn the_map_of_the_sources_names_paths_that_exist() {
     let mut paths = code_spans(&read(ARCHITECTURE));
     paths.retain(|span| span.contains('/'));
-    let dead: Vec<&String> = paths.iter().filter(|name| !path(name).exists()).collect();
+    let dead: Vec<&String> = paths.iter().filter(|name| !in_repository(name).exists()).collect();
     assert!(paths.len() > 50 && dead.is_empty(), "{} paths, missing: {dead:#?}", paths.len());
 }
 
@@ -325,7 +326,7 @@ fn missing(line: &str, sources: &str) -> Vec<String> {
     let exists = |word: &&str| match word.split_once('=') {
         Some((variable, _)) => sources.contains(variable),
         None if word.starts_with("target/") => true,
-        None if word.contains('/') => path(word).exists(),
+        None if word.contains('/') => in_repository(word).exists(),
         None => sources.contains(*word),
     };
     let is_named = |word: &&str| !word.starts_with('-') && word.parse::<u32>().is_err();

@@ -7,6 +7,7 @@ mod tool;
 #[path = "../support/versions.rs"]
 mod versions;
 
+use crate::support::paths::repository;
 use std::io::{Write, stderr};
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const FETCH_LIMIT: Duration = Duration::from_secs(30);
 
 fn deny(arguments: &[&str]) -> Option<Command> {
     let mut command = Command::new("cargo-deny");
-    command.arg("--locked").args(arguments).current_dir(env!("CARGO_MANIFEST_DIR"));
+    command.arg("--locked").args(arguments).current_dir(repository());
     tool::is_installed("cargo-deny", &["--version"]).then_some(command)
 }
 

@@ -11,6 +11,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::time::Duration;
 use support::pages::{self, FRONT_PAGE, all_pages, is_build, read};
+use support::paths::LARDER;
 use support::port::ReservedPort;
 use support::server::Server;
 use support::tool;
@@ -131,7 +132,7 @@ fn run(blocks: &[String], node_timeout_ms: u32) -> String {
     let folder = tempfile::tempdir().expect("a folder");
     let programs = folder.path().join("target/release");
     fs::create_dir_all(&programs).expect("a folder");
-    symlink(env!("CARGO_BIN_EXE_larder"), programs.join("larder")).expect("a link");
+    symlink(LARDER, programs.join("larder")).expect("a link");
 
     let server = Server::start(&["--compression", "auto"]);
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default());

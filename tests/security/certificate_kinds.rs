@@ -6,6 +6,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::refused_start;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool::{self, Finished};
 
@@ -61,7 +62,7 @@ impl Folder {
     /// Runs a client whose command line is `line`, and sends PING.
     fn ping(&self, line: &str, port: u16) -> Finished {
         let mut words = line.split(' ');
-        let program = words.next().expect("a program").replace("larder", env!("CARGO_BIN_EXE_larder"));
+        let program = words.next().expect("a program").replace("larder", LARDER);
         let mut command = Command::new(program);
         tool::run(command.args(words).args(["-p", &port.to_string(), "PING"]).current_dir(&self.0), b"")
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::cluster::Cluster;
+use crate::support::paths::LARDER;
 use crate::support::server::Server;
 use crate::support::tool;
 use crate::write;
@@ -59,7 +60,7 @@ fn secrets_of_flags_and_environment_stay_out_of_the_configuration_file() {
     assert!(text.contains("wanted") && !text.contains("hush"), "{text}");
     assert_eq!(mode(&config), 0o640);
 
-    let mut print = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut print = Command::new(LARDER);
     let printed =
         tool::run(print.arg("--print-config").args(secrets).env("LARDER_REQUIREPASS", "hush-3"), b"").all();
     assert!(printed.contains("#requirepass = \"(hidden)\"") && !printed.contains("hush"), "{printed}");

@@ -22,6 +22,7 @@ mod users;
 
 use std::fs;
 use std::path::Path;
+use support::paths::LARDER;
 
 /// Replaces a file in one step, and returns its path.
 fn write(dir: &Path, name: &str, text: &str) -> String {
@@ -33,7 +34,7 @@ fn write(dir: &Path, name: &str, text: &str) -> String {
 
 /// The output of a start that must fail.
 fn refused_start(flags: &[&str]) -> String {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = std::process::Command::new(LARDER);
     let finished = support::tool::run(command.args(["--port", "0", "--metrics-port", "0"]).args(flags), b"");
     assert_eq!(finished.status.code(), Some(1), "{}", finished.all());
     finished.all()

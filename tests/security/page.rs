@@ -9,11 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use crate::support::http;
 use crate::support::namespaces::{self, Network};
 use crate::support::overview::parse;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool::{self, Background};
 use crate::tls::Authority;
-
-const LARDER: &str = env!("CARGO_BIN_EXE_larder");
 
 fn headers(page: SocketAddr, login: Option<&str>) -> String {
     let login = login.map(|login| format!("Authorization: Basic {}\r\n", STANDARD.encode(login)));

@@ -10,6 +10,7 @@ use larder::config::tls::TlsConfigs;
 use tempfile::TempDir;
 
 use crate::support::cluster::Cluster;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool;
 use crate::{refused_start, write};
@@ -162,7 +163,7 @@ fn a_cluster_redirects_and_forwards_with_tls() {
     let redirected = own.cli(Some(&own), at(6390), "SET a 1\nSET b 2\nSET c 3\nSET d 4\n");
     assert!(redirected.matches("OK\n").count() == 4 && redirected.contains(":6390"), "{redirected}");
     assert_eq!(own.cli(Some(&own), at(6380), "MGET a b c d\nDBSIZE\n"), "1\n2\n3\n4\n4\n");
-    let mut status = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut status = Command::new(LARDER);
     status.args(["cluster", "wait", "--size", "3", "-h", &at(0).ip().to_string()]);
     status.envs(
         ["LARDER_TLS_CA_CERT_FILE", "LARDER_TLS_CERT_FILE", "LARDER_TLS_KEY_FILE"]
@@ -179,7 +180,7 @@ fn subcommands_have_the_tls_flags_of_redis_cli() {
     let (server, address) = start(&own);
     server.connect().check("CONFIG SET tls-auth-clients yes", "OK");
     let top = |flags: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+        let mut command = Command::new(LARDER);
         tool::run(
             command.args(["top", "--once", "--tls", "-p", &address.port().to_string()]).args(flags),
             b"",

@@ -11,6 +11,7 @@ use larder::hub::cluster::AdminOutcome;
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::embedded::EmbeddedServer;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::{refused_start, write};
 
@@ -396,7 +397,7 @@ fn the_configuration_defines_users() {
     );
     let dir = tempfile::tempdir().expect("a folder");
     let old = write(dir.path(), "redis.conf", "user ann on nopass\nuser bob +nonsense\n");
-    let mut convert = std::process::Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut convert = std::process::Command::new(LARDER);
     let converted = crate::support::tool::run(convert.args(["--import-config", &old]), b"").stdout;
     let new = write(dir.path(), "larder.toml", &converted);
     assert!(

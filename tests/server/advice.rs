@@ -16,6 +16,7 @@ use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
 
 use crate::support::client::Client;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 use replay::{ACCEPTED_POINTS, Workload, replay};
@@ -153,7 +154,7 @@ fn a_moment_without_room_does_not_end_the_predictions() {
 }
 
 fn advise(server: &Server, flags: &[&str]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = Command::new(LARDER);
     let finished = tool::run(command.args(["advise", "-p", &server.port()]).args(flags), b"");
     assert!(finished.status.success(), "{}", finished.all());
     finished.stdout

@@ -1,5 +1,6 @@
 //! Parameters from the file, the environment, flags and CONFIG SET, with their precedence and error messages.
 
+use crate::support::paths::LARDER;
 use larder::base::version::{set_commit, with_commit};
 use larder::cli::{self, Invocation, logging};
 use larder::config::param::{self, Param, ValueKind};
@@ -100,7 +101,7 @@ pub fn value(store: &ConfigStore, name: &str) -> String {
 
 /// Runs the program without LARDER_ variables of the developer's shell.
 pub fn larder(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = Command::new(LARDER);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("LARDER_") {
             command.env_remove(name);

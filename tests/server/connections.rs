@@ -8,6 +8,7 @@ use std::thread;
 
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 
@@ -179,7 +180,7 @@ fn clients_above_maxclients_are_rejected() {
 fn maxclients_follows_the_limit_of_open_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let script = dir.path().join("larder");
-    let text = format!("#!/bin/sh\nulimit -n 64\nexec {} \"$@\"\n", env!("CARGO_BIN_EXE_larder"));
+    let text = format!("#!/bin/sh\nulimit -n 64\nexec {} \"$@\"\n", LARDER);
     tool::write_script(&script, &text);
     let server = Server::start_program(script.to_str().expect("UTF-8"), &["--threads", "1"]);
     let mut observer = server.connect();

@@ -12,7 +12,7 @@ use crate::support::line::split;
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool::{self, Background, Finished};
 
-pub const LARDER: &str = env!("CARGO_BIN_EXE_larder");
+pub use crate::support::paths::LARDER;
 
 /// Flags and a command on each line. They run in this order.
 const LINES: &str = r#"

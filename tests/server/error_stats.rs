@@ -2,6 +2,7 @@
 
 use crate::support::client::Client;
 use crate::support::error_stats::{ErrorStats, error_stats};
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 use std::process::Command;
@@ -77,7 +78,7 @@ fn errors_that_no_client_gets_do_not_count() {
     client.expect("OK");
     assert_counted(&mut client, &[("ERR", 1)], "dropped replies");
 
-    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = Command::new(LARDER);
     command.args(["healthcheck", "-p", &server.port()]).env("LARDER_METRICS_PORT", "0");
     let finished = tool::run(&mut command, b"");
     assert!(finished.status.success(), "{}", finished.all());

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use larder::hub::events::{Event, EventKind};
 
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 
@@ -11,7 +12,7 @@ use crate::support::tool;
 fn events_with(server: &Server, kind: EventKind) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
     wait_until("the event is listed", || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+        let mut command = Command::new(LARDER);
         let finished = tool::run(command.args(["events", "--json", "--port", &server.port()]), b"");
         assert!(finished.status.success(), "{}", finished.all());
         events = finished.stdout.lines().map(|line| serde_json::from_str(line).expect("an event")).collect();

@@ -9,6 +9,7 @@ use larder::config::param;
 use tempfile::TempDir;
 
 use crate::config::{larder, served, value};
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 
@@ -28,7 +29,7 @@ fn write(dir: &Path, name: &str, text: &str) -> String {
 fn start_as_redis(dir: &Path, flags: &[&str]) -> Server {
     let link = dir.join("redis-server");
     if !link.exists() {
-        symlink(env!("CARGO_BIN_EXE_larder"), &link).expect("a link");
+        symlink(LARDER, &link).expect("a link");
     }
     let own = ["--bind", "127.0.0.1", "--dir", dir.to_str().expect("UTF-8")];
     let server = Server::start_program(link.to_str().expect("UTF-8"), &[&own, flags].concat());

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 
 /// Waits until the server has closed its listeners, which is its first step.
@@ -210,7 +211,7 @@ fn shutdown_now_does_not_wait() {
 #[test]
 fn a_used_port_prevents_the_start_with_one_line() {
     let server = Server::start(&[]);
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_larder"))
+    let output = std::process::Command::new(LARDER)
         .args(["--port", &server.port(), "--metrics-port", "0"])
         .output()
         .expect("runs");
@@ -224,7 +225,7 @@ fn a_used_port_prevents_the_start_with_one_line() {
 fn a_used_metrics_port_prevents_the_start() {
     let taken = Server::start(&[]);
     // Both ports are taken. The error names the metrics port, as the client port is opened last.
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_larder"))
+    let output = std::process::Command::new(LARDER)
         .args(["--port", &taken.port(), "--metrics-port", &taken.port()])
         .output()
         .expect("runs");

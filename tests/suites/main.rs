@@ -9,6 +9,7 @@ mod support;
 
 use std::process::Command;
 use std::time::Duration;
+use support::paths::{LARDER, in_repository};
 use support::server::has_redis;
 use support::tool;
 
@@ -24,9 +25,9 @@ fn has_namespaces() -> bool {
 
 /// Runs the tests of `suite` that match `expression`. The runner starts the server `kind` and judges the results.
 fn run_part(suite: &str, kind: &str, expression: &str) {
-    let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites/run");
+    let runner = &in_repository("tests/suites/run").display().to_string();
     if tool::is_installed(runner, &[suite, "--is-installed"]) && has_namespaces() {
-        let server = env!("CARGO_BIN_EXE_larder");
+        let server = LARDER;
         succeed(runner, &[suite, "--on", kind, "-k", expression, "--larder", server]);
     }
 }
@@ -55,26 +56,26 @@ fn rq_queues_jobs_in_a_database_of_a_cluster() {
 #[test]
 #[ignore = "nightly: with the default node timeout, a stalled replica and a kill would be two failures"]
 fn a_job_queue_survives_the_crash_of_each_node() {
-    let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites/job-queue");
+    let runner = &in_repository("tests/suites/job-queue").display().to_string();
     if tool::is_installed(runner, &["--is-installed"]) && has_namespaces() {
-        succeed(runner, &["10000", "--larder", env!("CARGO_BIN_EXE_larder")]);
+        succeed(runner, &["10000", "--larder", LARDER]);
     }
 }
 
 #[test]
 fn unchanged_frameworks_load_a_cold_key_once() {
-    let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/bench/frameworks/run");
+    let runner = &in_repository("tests/bench/frameworks/run").display().to_string();
     if tool::is_installed(runner, &["--is-installed"]) {
-        let server = env!("CARGO_BIN_EXE_larder");
+        let server = LARDER;
         succeed(runner, &["--server", server, "--check", "Django", "cache-manager", "go-redis/cache"]);
     }
 }
 
 /// Runs the applications on the server `kind`. The runner judges the results.
 fn run_applications(kind: &str, options: &[&str]) {
-    let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites/applications/run");
+    let runner = &in_repository("tests/suites/applications/run").display().to_string();
     if tool::is_installed(runner, &["--is-installed"]) && has_namespaces() {
-        succeed(runner, &[options, &["--on", kind, "--larder", env!("CARGO_BIN_EXE_larder")]].concat());
+        succeed(runner, &[options, &["--on", kind, "--larder", LARDER]].concat());
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use super::cluster::{LIMIT, PAUSE};
-use super::docker::path;
+use super::paths::in_repository;
 use super::tool::is_installed;
 
 /// An open page. Selectors are those of Playwright, which include those of CSS.
@@ -28,7 +28,11 @@ impl Browser {
     #[track_caller]
     pub fn open(url: &str) -> Browser {
         let mut command = Command::new("node");
-        command.arg(path("tests/support/browser.js")).arg(url).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .arg(in_repository("tests/support/browser.js"))
+            .arg(url)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut driver = command.spawn().expect("node runs");
         let replies = BufReader::new(driver.stdout.take().expect("a pipe"));
         Browser { driver, replies }

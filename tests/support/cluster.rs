@@ -11,6 +11,7 @@ use super::client::Client;
 pub use super::cluster_client::ClusterClient;
 use super::frame::Frame;
 use super::namespaces::Network;
+use super::paths::LARDER;
 use larder::base::slot::{SLOT_COUNT, slot_of};
 use std::collections::{HashMap, HashSet};
 use std::env;
@@ -275,7 +276,7 @@ impl Cluster {
     }
 
     fn larder_command(&self, number: usize, expect: usize) -> Command {
-        let program = self.program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_larder"));
+        let program = self.program.as_deref().unwrap_or(LARDER);
         let mut command = self.command(number, program);
         let node = &self.nodes[number];
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("LARDER_")) {

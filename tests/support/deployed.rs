@@ -1,5 +1,6 @@
 //! The files under `docker/` for Prometheus, Grafana and Kubernetes, parsed.
 
+use super::paths::in_repository;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_yaml_ng::Deserializer;
@@ -11,7 +12,7 @@ pub const ALERTS: &str = "prometheus/rules/larder-alerts.yml";
 
 /// The path of a file under `docker/`.
 pub fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("docker").join(name)
+    in_repository("docker").join(name)
 }
 
 /// The text of a file under `docker/`.

@@ -9,6 +9,7 @@
 //! `.ci/run`. Otherwise `docker/build` compiles one, which takes minutes.
 
 use super::cluster::SECRET;
+use super::paths::{LARDER, in_repository};
 use super::tool::{self, Finished};
 use std::env;
 use std::fs::{self, File};
@@ -76,7 +77,7 @@ pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
         return;
     }
     // The namespace has no way to the package mirrors.
-    build_with(Command::new(path("docker/build")).arg("--install"));
+    build_with(Command::new(in_repository("docker/build")).arg("--install"));
     let program = env::current_exe().expect("the path of this test program");
     let mut again = Command::new("unshare");
     again
@@ -116,7 +117,7 @@ pub fn compose_program() -> Option<Vec<&'static str>> {
 
 /// Arguments that make `docker/build` create [`IMAGE`].
 pub fn build_options() -> [&'static str; 4] {
-    ["--tag", IMAGE, "--of", env!("CARGO_BIN_EXE_larder")]
+    ["--tag", IMAGE, "--of", LARDER]
 }
 
 /// Runs one of the scripts that build, which must succeed. Its first run compiles and downloads tools.
@@ -126,11 +127,6 @@ pub fn build_with(script: &mut Command) -> Finished {
     let finished = finished.unwrap_or_else(|partial| panic!("{script:?} takes too long: {partial}"));
     assert!(finished.status.success(), "{script:?}: {}", finished.all());
     finished
-}
-
-/// The absolute path of a file in the repository.
-pub fn path(of: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(of)
 }
 
 #[track_caller]
@@ -172,7 +168,7 @@ impl Engine {
     /// Builds the image with `docker/build`.
     #[track_caller]
     fn build(&self) {
-        let mut command = Command::new(path("docker/build"));
+        let mut command = Command::new(in_repository("docker/build"));
         command.args(build_options());
         build_with(&mut self.at(command));
     }
@@ -273,7 +269,7 @@ impl<'e> Project<'e> {
         let own = [("LARDER_IMAGE", IMAGE)];
         let env = own.iter().chain(env).map(|(name, value)| (String::from(*name), String::from(*value)));
         let name = format!("larder-test-{}", std::process::id());
-        Project { engine, name, file: path(file), env: env.collect() }
+        Project { engine, name, file: in_repository(file), env: env.collect() }
     }
 
     /// Runs a compose command, which must succeed.

@@ -30,6 +30,7 @@ pub mod namespaces;
 pub mod nightly;
 pub mod overview;
 pub mod pages;
+pub mod paths;
 pub mod port;
 pub mod server;
 pub mod shape;

@@ -9,6 +9,7 @@
 //! Names contain the process id. Dropping the value removes everything, also after a panic. The next run
 //! removes namespaces and processes that a killed run left behind, and touches nothing else.
 
+use super::paths::in_repository;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write as _};
@@ -86,7 +87,7 @@ impl Network {
     #[track_caller]
     pub fn slow(places: usize, faults: LinkFaults) -> Network {
         let mut network = Network::create(places);
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/slow_network.py");
+        let script = in_repository("tests/support/slow_network.py");
         let LinkFaults { delay_ms, jitter_ms, loss_percent } = faults;
         let mut child = inside(&network.namespace("hub"), "python3")
             .arg(script)

@@ -1,6 +1,6 @@
 //! The pages of the documentation as tests read them: their text and the commands in it.
 
-use super::docker::path;
+use super::paths::in_repository;
 use std::fs;
 use std::iter;
 
@@ -9,7 +9,7 @@ pub const FRONT_PAGE: &str = "README.md";
 /// The text of a file of the repository.
 #[track_caller]
 pub fn read(page: &str) -> String {
-    fs::read_to_string(path(page)).unwrap_or_else(|error| panic!("{page}: {error}"))
+    fs::read_to_string(in_repository(page)).unwrap_or_else(|error| panic!("{page}: {error}"))
 }
 
 /// The `sh` blocks of a page, each as one script.
@@ -24,7 +24,7 @@ pub fn blocks<'a>(text: &'a str, language: &str) -> Vec<&'a str> {
 
 /// The paths of all files in a folder of the repository whose names end with `ending`.
 pub fn files(folder: &str, ending: &str) -> Vec<String> {
-    let entries = fs::read_dir(path(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
+    let entries = fs::read_dir(in_repository(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
     let mut found = Vec::new();
     for entry in entries.filter_map(Result::ok) {
         let name = format!("{folder}/{}", entry.file_name().to_string_lossy());

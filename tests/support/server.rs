@@ -3,6 +3,7 @@
 use super::client::Client;
 use super::compression;
 use super::flash;
+use super::paths::LARDER;
 use super::port::ReservedPort;
 use super::tool;
 use std::env;
@@ -22,9 +23,6 @@ const EXIT_LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two checks of a condition.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
 
-/// The binary under test.
-const OURS: &str = env!("CARGO_BIN_EXE_larder");
-
 pub struct Server {
     child: Child,
     port: ReservedPort,
@@ -38,8 +36,8 @@ impl Server {
     /// unless the flags do.
     #[track_caller]
     pub fn start(flags: &[&str]) -> Server {
-        let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| OURS.to_owned());
-        let is_ours = program.ends_with("/larder");
+        let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| LARDER.to_owned());
+        let is_ours = program == LARDER || program.ends_with("/larder");
         let added =
             if is_ours { [compression::flags(flags), flash::flags(flags)].concat() } else { Vec::new() };
         let mut server = Server::start_program(&program, &[added.as_slice(), flags].concat());
@@ -219,7 +217,7 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
         .stderr(errors)
         .spawn()
         .map_err(|error| format!("cannot run {program}: {error}"))?;
-    let mut server = Server { child, port, dir, is_ours: program == OURS };
+    let mut server = Server { child, port, dir, is_ours: program == LARDER };
     let deadline = Instant::now() + START_LIMIT;
     loop {
         if let Ok(Some(status)) = server.child.try_wait() {

@@ -18,6 +18,7 @@ use std::process::Command;
 use crate::callers::python;
 use crate::load::Load;
 use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
+use crate::support::paths::in_repository;
 use crate::support::server::Server;
 use crate::support::tool;
 
@@ -27,9 +28,9 @@ const JOIN_DELAY_S: &str = "6";
 
 /// The programs with their names. `None` if one of them cannot run.
 pub fn programs() -> Option<[(&'static str, Command); 3]> {
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/clients");
+    let sources = in_repository("tests/cluster/clients");
     let built = env::var("LARDER_TEST_CLIENTS")
-        .unwrap_or_else(|_| concat!(env!("CARGO_MANIFEST_DIR"), "/target/clients").to_owned());
+        .unwrap_or_else(|_| in_repository("target/clients").display().to_string());
     let [jars, go] = ["java", "go"].map(|name| format!("{built}/{name}"));
     let are_installed = tool::is_installed("javac", &["--version"])
         && tool::is_installed("ls", &[&jars, &go])

@@ -12,6 +12,7 @@ use redis::cluster::ClusterClient;
 use redis::{Commands, ProtocolVersion};
 
 use crate::load::Load;
+use crate::support::paths::in_repository;
 use crate::support::server::SetOnDrop;
 use crate::support::tool;
 
@@ -82,8 +83,8 @@ pub fn load_blocking(address: SocketAddr, filled: Sender<()>, is_over: &AtomicBo
 pub fn script(address: impl Display, nodes: usize, client: [&str; 3], protocol: &str, mode: &str) -> Command {
     let [program, file, kind] = client;
     let mut command = Command::new(if program == "python" { python() } else { program.to_owned() });
-    let path = format!("{}/tests/cluster/clients/{file}", env!("CARGO_MANIFEST_DIR"));
-    command.args([&path, kind, &address.to_string(), protocol, mode, &nodes.to_string()]);
+    let path = in_repository(&format!("tests/cluster/clients/{file}"));
+    command.arg(path).args([kind, &address.to_string(), protocol, mode, &nodes.to_string()]);
     command
 }
 

@@ -12,6 +12,7 @@ use crate::callers::{self, has_node, has_python};
 use crate::load::Load;
 use crate::support::cluster::{Cluster, LINGER};
 use crate::support::nightly::is_nightly;
+use crate::support::paths::in_repository;
 use crate::support::tool;
 
 /// Keys that redis-cli writes, with a new connection for each redirect. The scripts write one key for each of the 16384 slots.
@@ -76,7 +77,7 @@ fn glide_reaches_all_nodes_if_replicas_are_announced() {
     cluster.wait_ok();
     let address = cluster.address(0);
     let mut glide = Command::new(callers::python());
-    glide.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/clients/glide_replicas.py"));
+    glide.arg(in_repository("tests/cluster/clients/glide_replicas.py"));
     succeed(&cluster, glide.args([address.ip().to_string(), address.port().to_string()]), b"");
     assert_eq!(keys(&cluster), [0; 3], "FLUSHALL has left keys");
 }

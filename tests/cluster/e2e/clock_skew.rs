@@ -14,6 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::{ClockSkew, Cluster, ClusterClient, SHORT_TIMEOUT};
+use crate::support::paths::in_repository;
 use crate::support::tool;
 
 /// For each node, the offset of its clock in seconds and its rate. The last node joins later.
@@ -59,7 +60,7 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
     };
     let dir = tempfile::tempdir().expect("a directory");
     let library = dir.path().join("clock.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/clock.c");
+    let source = in_repository("tests/support/clock.c");
     let built = Command::new("cc").args(["-O2", "-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
     assert!(built.expect("a compiler").success());
     let mut cluster = Cluster::prepare(&[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());

@@ -10,10 +10,9 @@ use tempfile::NamedTempFile;
 
 use crate::health::larder;
 use crate::support::overview::parse;
+use crate::support::paths::LARDER;
 use crate::support::server::{reserve_port, wait_until};
 use crate::support::tool::{self, Background, Finished};
-
-const LARDER: &str = env!("CARGO_BIN_EXE_larder");
 
 /// The demo. It is asked to stop when this is dropped, because a killed one would leave its nodes.
 struct Demo {

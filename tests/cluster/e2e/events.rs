@@ -8,6 +8,7 @@ use larder::hub::events::{Event, EventKind};
 
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use crate::support::paths::LARDER;
 use crate::support::tool::{self, Background};
 
 const NAMED: &[&str] = &["--node-name", "node-{ip}"];
@@ -26,7 +27,7 @@ fn name(cluster: &Cluster, number: usize) -> String {
 
 fn larder_events(cluster: &Cluster, number: usize, flag: &str) -> Command {
     let address = cluster.address(number);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = Command::new(LARDER);
     command.args([
         "events",
         "--host",

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::http;
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool::{self, Finished};
 
@@ -20,7 +21,7 @@ pub fn gateway(cluster: &Cluster, number: usize) -> SocketAddr {
 
 /// Runs a subcommand for the server at this address.
 pub fn larder(address: SocketAddr, words: &[&str]) -> Finished {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = Command::new(LARDER);
     command.args(words).args(["--host", &address.ip().to_string(), "--port", &address.port().to_string()]);
     tool::run(&mut command, b"")
 }
@@ -28,7 +29,7 @@ pub fn larder(address: SocketAddr, words: &[&str]) -> Finished {
 /// Runs the first command that an output has in backticks, as it stands there.
 fn run_suggestion(finished: &Finished) -> Finished {
     let suggestion = finished.stdout.split('`').nth(1).expect("a command");
-    tool::run(Command::new(env!("CARGO_BIN_EXE_larder")).args(suggestion.split(' ').skip(1)), b"")
+    tool::run(Command::new(LARDER).args(suggestion.split(' ').skip(1)), b"")
 }
 
 fn page(cluster: &Cluster, number: usize, path: &str) -> String {

@@ -1,7 +1,7 @@
 //! The live page in headless Chromium, served by real nodes.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use larder::monitor::asset;
@@ -9,7 +9,7 @@ use larder::monitor::asset;
 use crate::health::PORTS;
 use crate::support::browser::{Browser, has_browser};
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::docker::path;
+use crate::support::paths::{LARDER, in_repository};
 use crate::support::server::{Server, reserve_port};
 use crate::support::tool::{self, Finished};
 
@@ -40,8 +40,9 @@ fn open_server(host: &str, flags: &[&str]) -> (Server, Browser) {
 
 /// Runs commands of the page in a shell that has no program but `larder`.
 fn run_copied(commands: &str) -> Finished {
-    let folder = Path::new(env!("CARGO_BIN_EXE_larder")).parent().expect("a folder");
-    tool::run(Command::new("/bin/sh").args(["-ec", commands]).env("PATH", folder), b"")
+    let folder = tempfile::tempdir().expect("a folder");
+    symlink(LARDER, folder.path().join("larder")).expect("a link");
+    tool::run(Command::new("/bin/sh").args(["-ec", commands]).env("PATH", folder.path()), b"")
 }
 
 /// The selector of a node's row.
@@ -52,7 +53,7 @@ fn row(name: &str) -> String {
 #[test]
 fn all_files_are_served_and_small() {
     let mut bytes = 0;
-    for entry in fs::read_dir(path("src/monitor/page")).expect("the page's folder") {
+    for entry in fs::read_dir(in_repository("src/monitor/page")).expect("the page's folder") {
         let name = entry.expect("a file").file_name().into_string().expect("a name");
         if name != "mod.rs" {
             let served = asset(&format!("/{}", name.replace("index.html", "")));

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::support::cluster::Cluster;
 use crate::support::http;
+use crate::support::paths::LARDER;
 use crate::support::server::steady;
 use crate::support::tool::{self, Finished};
 
@@ -60,7 +61,7 @@ fn a_node_is_ready_with_its_share() {
 
 fn larder(cluster: &Cluster, number: usize, words: &[&str]) -> Finished {
     let address = cluster.address(number);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = Command::new(LARDER);
     command.arg("cluster").args(words);
     command.args(["--host", &address.ip().to_string(), "--port", &address.port().to_string()]);
     tool::run(&mut command, b"")

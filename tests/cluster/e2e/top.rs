@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use crate::health::{PORTS, gateway, larder};
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 
@@ -35,7 +36,7 @@ impl Terminal {
     fn start(address: SocketAddr, variable: &str) -> Self {
         let terminal = Self { dir: TempDir::new().expect("a directory") };
         tool::write_script(&terminal.dir.path().join("script"), SCRIPT);
-        let program = env!("CARGO_BIN_EXE_larder");
+        let program = LARDER;
         let line = format!("{variable} ./script '{program}' top -h {} -p {}", address.ip(), address.port());
         terminal.tmux(&["new-session", "-d", "-x", "80", "-y", "24", &line]);
         terminal
@@ -191,7 +192,7 @@ fn scripts_get_one_report() {
 fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
     let server = Server::start(&["--requirepass", "secret"]);
     let run = |words: &[&str], variable: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+        let mut command = Command::new(LARDER);
         tool::run(command.args(words).args(["-p", &server.port()]).env("REDISCLI_AUTH", variable), b"")
     };
     for subcommand in ["top", "status", "events"] {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use crate::nodes::{Node, bootstrapped_table, cluster, commit, id, member, migrate, set_target, start_node};
 use crate::support::client::Client;
+use crate::support::paths::LARDER;
 use crate::support::server::Server;
 
 /// Runs `larder cluster` with these arguments against `node`.
@@ -22,7 +23,7 @@ fn larder(node: &Node, words: &[&str]) -> Output {
 }
 
 fn larder_at(port: &str, words: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    let mut command = Command::new(LARDER);
     command.arg("cluster").args(words).args(["--host", "127.0.0.1", "--port", port]);
     command.output().expect("the program runs")
 }

@@ -5,6 +5,7 @@ use super::nodes::{addresses, ask, form_one_cluster};
 use super::support::docker::{PORT, Project, with_engine};
 use super::support::frame::Frame;
 use super::support::tool;
+use crate::support::paths::LARDER;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
@@ -86,7 +87,7 @@ fn external_clients_get_reachable_addresses() {
                 assert_eq!(cli(&["GET", &key]).trim_end(), value);
             }
         }
-        let mut status = Command::new(env!("CARGO_BIN_EXE_larder"));
+        let mut status = Command::new(LARDER);
         let status = tool::run(status.args(["cluster", "status", "--port", "7002"]), b"").all();
         assert!(PUBLISHED.iter().all(|address| status.contains(address)), "{status}");
         assert_eq!(status.matches(" up ").count(), 3, "{status}");

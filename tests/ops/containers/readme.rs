@@ -1,8 +1,9 @@
 //! The commands of docs/guides/compose.md, unchanged and in order.
 
 use super::support::cluster::PATIENT_TIMEOUT_MS;
-use super::support::docker::{Engine, IMAGE, build_options, compose_program, path, with_engine};
+use super::support::docker::{Engine, IMAGE, build_options, compose_program, with_engine};
 use super::support::pages;
+use super::support::paths::in_repository;
 use super::support::tool::{self, Finished};
 use std::process::Command;
 use std::time::Duration;
@@ -15,7 +16,7 @@ fn run(engine: &Engine, block: &str) -> Finished {
     let block = block.replace("docker/build", &format!("docker/build {}", build_options().join(" ")));
     let compose = compose_program().expect("it was there before").join(" ");
     let mut command = Command::new("bash");
-    command.args(["-exc", &block.replace("docker compose", &compose)]).current_dir(path(""));
+    command.args(["-exc", &block.replace("docker compose", &compose)]).current_dir(in_repository(""));
     command.env("LARDER_IMAGE", IMAGE).env("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS);
     command.env("COMPOSE_PROJECT_NAME", format!("larder-test-{}", std::process::id()));
     let mut command = engine.at(command);

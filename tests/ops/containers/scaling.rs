@@ -3,8 +3,9 @@
 use super::callers::python;
 use super::load::Load;
 use super::nodes::{addresses, ask, form_one_cluster};
-use super::support::docker::{Project, path, with_engine};
+use super::support::docker::{Project, with_engine};
 use super::support::frame::Frame;
+use super::support::paths::in_repository;
 use super::support::tool;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -58,7 +59,7 @@ fn clients_see_no_error_during_scaling() {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         scale(&project, 5);
         let mut command = Command::new(&python);
-        command.arg(path("tests/ops/containers/load.py")).arg(addresses(&project)[0].to_string());
+        command.arg(in_repository("tests/ops/containers/load.py")).arg(addresses(&project)[0].to_string());
         let mut load = Load::start("measured: the client", &mut command);
         load.wait_for("filled");
         scale(&project, 8);

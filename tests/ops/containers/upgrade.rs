@@ -3,8 +3,9 @@
 use super::callers::under_load;
 use super::nodes::{addresses, ask, form_one_cluster};
 use super::support::cluster::{ClusterClient, PATIENT_TIMEOUT_MS};
-use super::support::docker::{Engine, IMAGE, Project, path, with_engine};
+use super::support::docker::{Engine, IMAGE, Project, with_engine};
 use super::support::pages;
+use super::support::paths::in_repository;
 use super::support::server::steady;
 use super::support::tool::{self, Finished};
 use std::fs;
@@ -21,7 +22,7 @@ const PATIENT: (&str, &str) = ("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS
 
 /// Runs the script. New nodes have this much memory.
 fn upgrade(project: &Project<'_>, file: &Path, maxmemory: &str) -> Finished {
-    let mut command = Command::new(path("docker/upgrade"));
+    let mut command = Command::new(in_repository("docker/upgrade"));
     command.env("COMPOSE_FILE", file).env("COMPOSE_PROJECT_NAME", &project.name);
     command.env("LARDER_IMAGE", IMAGE).env("MAXMEMORY", maxmemory).envs([PATIENT]);
     let finished = tool::run_for(&mut project.engine.at(command), b"", UPGRADE_LIMIT);

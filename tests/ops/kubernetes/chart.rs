@@ -5,6 +5,7 @@
 
 use crate::support::deployed::{self, list, string};
 use crate::support::pages;
+use crate::support::paths::LARDER;
 use crate::support::tool::{self, Finished};
 use serde::Deserialize;
 use serde_json::Value;
@@ -110,7 +111,7 @@ impl Release {
     /// The parameters that the program prints with this environment. Each mounted Secret is a copy of `secrets`.
     #[track_caller]
     fn parameters(&self, secrets: &Path) -> BTreeMap<String, String> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+        let mut command = Command::new(LARDER);
         command.arg("--print-config").env_clear();
         let mounts = list(self.container(), "/volumeMounts");
         for (name, value) in self.environment() {

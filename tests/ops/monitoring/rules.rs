@@ -5,6 +5,7 @@ use super::alerts::CAUSED;
 use super::prometheus;
 use super::support::deployed::{self, list, string};
 use super::support::tool;
+use crate::support::paths::{in_repository, repository};
 use larder::monitor::METRICS;
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -16,7 +17,7 @@ const UNIT_TESTS: &str = "tests/ops/monitoring/rules.test.yml";
 #[track_caller]
 fn promtool(words: &[&str]) -> String {
     let mut command = Command::new("promtool");
-    command.args(words).current_dir(env!("CARGO_MANIFEST_DIR"));
+    command.args(words).current_dir(repository());
     let finished = tool::run(&mut command, b"");
     assert!(finished.status.success(), "{words:?}: {}", finished.all());
     finished.all()
@@ -40,8 +41,7 @@ fn every_alert_fires_at_the_documented_time() {
 #[test]
 fn every_alert_has_instructions_and_a_test() {
     let mut names = BTreeSet::new();
-    let unit_tests = fs::read_to_string(format!("{}/{UNIT_TESTS}", env!("CARGO_MANIFEST_DIR")))
-        .unwrap_or_else(|error| panic!("{error}"));
+    let unit_tests = fs::read_to_string(in_repository(UNIT_TESTS)).unwrap_or_else(|error| panic!("{error}"));
     for alert in deployed::alerts() {
         let name = string(&alert, "/alert").to_owned();
         let summary = string(&alert, "/annotations/summary");

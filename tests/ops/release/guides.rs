@@ -1,8 +1,9 @@
 //! The commands of docs/guides/install.md and systemd.md, in a Docker engine and on hosts with a fresh Debian.
 
-use super::super::support::docker::{IMAGE, build_options, build_with, path, with_engine};
+use super::super::support::docker::{IMAGE, build_options, build_with, with_engine};
 use super::super::support::namespaces::Network;
 use super::super::support::pages;
+use super::super::support::paths::in_repository;
 use super::super::support::server::wait_until;
 use super::debian::{self, Host, REPOSITORY};
 use super::{VERSION, assert_contains, bash, build_packages};
@@ -36,7 +37,7 @@ fn the_container_keeps_its_keys() {
             .replace("larder-demo", &format!("larder-test-{}", std::process::id()))
             .replace("127.0.0.1:6379:", "127.0.0.1::")
             .replace("/data larder\n", &format!("/data {IMAGE}\n"));
-        let printed = build_with(&mut engine.at(bash(&path(""), &script))).stdout;
+        let printed = build_with(&mut engine.at(bash(&in_repository(""), &script))).stdout;
         println!("{printed}");
         assert_contains(&printed, &["OK\n", "hello\n", "health   ok"]);
     });

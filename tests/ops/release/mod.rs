@@ -5,15 +5,15 @@
 mod debian;
 mod guides;
 
-use super::support::docker::{build_with, path, with_engine};
+use super::support::docker::{build_with, with_engine};
 use super::support::pages;
 use super::support::tool;
+use crate::support::paths::{LARDER, in_repository};
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const LARDER: &str = env!("CARGO_BIN_EXE_larder");
 /// The architecture of [`LARDER`], by Debian's name.
 const ARCH: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 /// Highest exposure that `systemd-analyze security` may find, of 100.
@@ -43,7 +43,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
 /// A folder with the package and the archive of the binary under test.
 fn build_packages() -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut build = Command::new(path("docker/package/build"));
+    let mut build = Command::new(in_repository("docker/package/build"));
     build.args(["--of", LARDER, "--into"]).arg(folder.path());
     // Compression would take most of the test's time.
     build_with(build.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
@@ -60,7 +60,7 @@ fn repository_with(files: &str) -> TempDir {
         git config commit.gpgsign false && git config tag.gpgsign false
         git add . && git commit --quiet --message first"#
     );
-    output_of(bash(folder.path(), &script).env("SOURCE", path("")));
+    output_of(bash(folder.path(), &script).env("SOURCE", in_repository("")));
     folder
 }
 
@@ -144,7 +144,7 @@ fn a_release_has_all_its_files() {
         let mut command = engine.at(bash(repository.path(), &script));
         // The copy takes the tools of this repository, because the engine's namespace may have no network.
         if std::env::var_os("LARDER_TEST_TOOLS").is_none() {
-            command.env("LARDER_TEST_TOOLS", path("target"));
+            command.env("LARDER_TEST_TOOLS", in_repository("target"));
         }
         let printed = build_with(command.env_remove("CARGO_TARGET_DIR")).stdout;
         assert_eq!(printed.matches(": OK\n").count(), 4, "{printed}");
@@ -159,8 +159,8 @@ fn workflows_and_scripts_pass_their_linters() {
     }
     let workflows = pages::files(".github/workflows", ".yml");
     assert!(!workflows.is_empty());
-    output_of(Command::new("actionlint").args(workflows).current_dir(path("")));
+    output_of(Command::new("actionlint").args(workflows).current_dir(in_repository("")));
     let scripts =
         "docker/{build,release} docker/image/{bash,*.sh} docker/package/{build,p*} tests/ops/release/arm64";
-    output_of(&mut bash(&path(""), &format!("shellcheck {scripts}")));
+    output_of(&mut bash(&in_repository(""), &format!("shellcheck {scripts}")));
 }

@@ -3,8 +3,8 @@
 //! The files beside this one check the examples of each language, and print `ok`.
 
 use crate::support::cluster::Cluster;
-use crate::support::docker::path;
 use crate::support::pages::{blocks, read};
+use crate::support::paths::in_repository;
 use crate::support::server::Server;
 use crate::support::tool;
 use std::env;
@@ -72,7 +72,10 @@ fn go_examples_work() {
     fs::write(folder.path().join("check.go"), read("tests/repo/guide/check.go")).expect("a file");
     // The module and the settings are those of the Go clients, so `.ci/run` has compiled go-redis already.
     let mut build = Command::new("go");
-    build.current_dir(path("tests/cluster/clients/go")).env("CGO_ENABLED", "0").env("GOTOOLCHAIN", "auto");
+    build
+        .current_dir(in_repository("tests/cluster/clients/go"))
+        .env("CGO_ENABLED", "0")
+        .env("GOTOOLCHAIN", "auto");
     build.args(["build", "-o"]).args(["check", "guide.go", "check.go"].map(|name| folder.path().join(name)));
     succeed(&mut build, "");
     check(folder.path().join("check"), "");

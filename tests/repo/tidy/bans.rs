@@ -59,7 +59,12 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["unsafe"],
         within: &["src/", "tests/"],
-        except: &["src/store/cpu.rs", "src/store/compression/training.rs", "src/script/c_api.rs"],
+        except: &[
+            "src/base/os/allocator.rs",
+            "src/store/cpu.rs",
+            "src/store/compression/training.rs",
+            "src/script/c_api.rs",
+        ],
         instead: "it needs a measured gain or another real need, a stated invariant, a fuzz target and an exception here",
     },
     Ban {

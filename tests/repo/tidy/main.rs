@@ -1,13 +1,12 @@
-//! Rules for source files that no compiler checks: import cycles within a crate, lengths, style, and banned calls and words.
+//! Rules for source files that no compiler checks: import cycles within a crate, lengths, style, and banned calls.
 //!
 //! Every rule reads plain text and knows neither macros nor types. Lists of exceptions may only shrink: an
 //! unnecessary exception fails its test. Each rule also has a test with a violation that it must find.
 
 mod bans;
-mod commands;
+mod debug_format;
 mod files;
 mod graph;
-mod prose;
 mod scan;
 mod style;
 
@@ -31,7 +30,7 @@ impl Source {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("this package is in tests/repo/tidy")
 }
 
 fn sources() -> Vec<Source> {

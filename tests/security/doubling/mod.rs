@@ -13,6 +13,7 @@ use larder::command::families;
 use tempfile::TempDir;
 
 use crate::support::client::{Client, encode};
+use crate::support::paths::LARDER;
 use crate::support::server::Server;
 use crate::support::tool;
 use requests::{Case, Keys};
@@ -65,7 +66,7 @@ impl Counter {
              --zero-before=larder::command::admin::server::time --dump-before=larder::command::admin::server::lolwut",
             dir.path().display()
         );
-        let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", env!("CARGO_BIN_EXE_larder"));
+        let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", LARDER);
         let path = dir.path().join("larder");
         tool::write_script(&path, &script);
         let flags = "--threads 1 --shards 1 --slowlog-log-slower-than -1 --maxmemory 0 --hash-max-listpack-entries 128 \

@@ -12,6 +12,7 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
+use crate::support::paths::LARDER;
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool::{self, Finished};
 
@@ -27,7 +28,7 @@ impl Installation {
         let ours = env::var("LARDER_TEST_SERVER").ok().filter(|program| program.ends_with("/larder"));
         fs::create_dir(installation.path("bin")).expect("a folder");
         for name in ["larder", "redis-cli", "redis-server", "valkey-server"] {
-            let program = ours.as_deref().unwrap_or(env!("CARGO_BIN_EXE_larder"));
+            let program = ours.as_deref().unwrap_or(LARDER);
             symlink(program, installation.path("bin").join(name)).expect("a link");
         }
         installation

@@ -25,6 +25,7 @@ use crate::support::client::{Client, encode};
 use crate::support::cluster::{Cluster, LINGER};
 use crate::support::frame::Frame;
 use crate::support::http;
+use crate::support::paths::in_repository;
 use crate::support::server::SetOnDrop;
 use crate::support::tool;
 use larder::base::slot::slot_of;
@@ -483,10 +484,10 @@ fn redis_cli_and_redis_py_work_without_cluster_mode() {
     }
     let python = env::var("LARDER_TEST_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     if tool::is_installed(&python, &["-c", "import redis"]) {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/e2e/gateway/redis_py.py");
+        let script = in_repository("tests/cluster/e2e/gateway/redis_py.py");
         for protocol in ["2", "3"] {
             let mut command = Command::new(&python);
-            let finished = tool::run(command.args([script, &host, &port, protocol]), b"");
+            let finished = tool::run(command.arg(&script).args([&host, &port, protocol]), b"");
             assert!(finished.stdout.contains("gateway: ok"), "{}", finished.all());
         }
     }

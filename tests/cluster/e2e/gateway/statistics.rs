@@ -5,6 +5,7 @@ use crate::support::client::Client;
 use crate::support::cluster::SHORT_TIMEOUT;
 use crate::support::error_stats::{ErrorStats, add_errors, error_stats};
 use crate::support::overview::overview_when;
+use crate::support::paths::LARDER;
 use crate::support::tool;
 use std::net::SocketAddr;
 use std::process::Command;
@@ -109,7 +110,7 @@ fn the_start_of_a_cluster_and_its_status_cause_no_errors() {
     let numbers = [(); 3].map(|()| cluster.add_address());
     let status = |cluster: &Cluster| {
         let address = cluster.address(0);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+        let mut command = Command::new(LARDER);
         command.args([
             "cluster",
             "status",

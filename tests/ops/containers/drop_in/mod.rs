@@ -1,7 +1,8 @@
 //! Compose files that were written for Redis's or Valkey's image work with Larder's. `compose.yml` names their origins.
 
 use super::nodes::ask;
-use super::support::docker::{Project, path, with_engine};
+use super::support::docker::{Project, with_engine};
+use super::support::paths::in_repository;
 use super::support::server::{Server, has_redis};
 use super::support::tool;
 use std::collections::BTreeMap;
@@ -137,7 +138,7 @@ fn services_for_redis_start_and_keep_their_keys() {
         let folder = tempfile::tempdir().expect("a folder");
         for name in ["compose.yml", "loopback.conf", "mailcow.sh", "sentry.conf"] {
             let copy = folder.path().join(name);
-            fs::copy(path("tests/ops/containers/drop_in").join(name), &copy).expect("a copy");
+            fs::copy(in_repository("tests/ops/containers/drop_in").join(name), &copy).expect("a copy");
             fs::set_permissions(copy, Permissions::from_mode(0o644)).expect("a mode");
         }
         let project = Project::new(engine, &folder.path().join("compose.yml").to_string_lossy(), &[]);

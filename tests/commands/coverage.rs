@@ -1,12 +1,12 @@
 //! Every command has a test that checks its reply.
 
-use super::scan::is_name;
-use super::{Source, assert_none, sources};
+use crate::support::pages::{files, read};
 use larder::command::families;
 use std::collections::BTreeSet;
 
 /// Tests and tools that send commands without a check of each reply.
 const WITHOUT_CHECKS: &[&str] = &[
+    "tests/commands/coverage.rs",
     "tests/commands/oracle/",
     "tests/server/clients.rs",
     "tests/repo/tidy/",
@@ -17,16 +17,16 @@ const WITHOUT_CHECKS: &[&str] = &[
 
 #[test]
 fn every_command_has_a_test() {
-    let tests = sources().into_iter().filter(checks_replies);
-    let lines: BTreeSet<String> = tests.flat_map(|source| command_lines(&source.text)).collect();
-    let found = families::table()
+    let tests = files("tests", ".rs").into_iter().filter(|file| checks_replies(file));
+    let lines: BTreeSet<String> = tests.flat_map(|file| command_lines(&read(&file))).collect();
+    let found: Vec<String> = families::table()
         .all()
         .iter()
         .filter(|entry| entry.spec.handler.is_some())
         .map(|entry| entry.full_name.replace('|', " ").to_ascii_uppercase())
         .filter(|name| !has_command(&lines, name))
         .collect();
-    assert_none("commands without a test:", found);
+    assert!(found.is_empty(), "commands without a test: {found:#?}");
 }
 
 #[test]
@@ -38,8 +38,8 @@ fn violations_are_found() {
     assert!(!sends("client.check(\"SETNX k v\", \"1\");", "SET"));
 }
 
-fn checks_replies(source: &Source) -> bool {
-    source.path.starts_with("tests/") && !WITHOUT_CHECKS.iter().any(|other| source.path.starts_with(other))
+fn checks_replies(file: &str) -> bool {
+    !WITHOUT_CHECKS.iter().any(|other| file.starts_with(other))
 }
 
 /// All that may be a command line in `text`, in upper case: the rest of a line after a quote, and each line of a script.
@@ -54,6 +54,7 @@ fn command_lines(text: &str) -> Vec<String> {
 
 /// Whether one of the `lines` begins with the command `name`.
 fn has_command(lines: &BTreeSet<String>, name: &str) -> bool {
+    let continues_name = |next: char| next.is_ascii_alphanumeric() || matches!(next, '_' | '|');
     let mut rests = lines.range(name.to_owned()..).map_while(|line| line.strip_prefix(name));
-    rests.any(|rest| !rest.bytes().next().is_some_and(|byte| is_name(byte) || byte == b'|'))
+    rests.any(|rest| !rest.starts_with(continues_name))
 }
