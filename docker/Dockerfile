@@ -51,7 +51,7 @@ WORKDIR /source
 # The context has no repository to ask; `larder --version` shows it.
 ARG BUILD_COMMIT
 COPY . .
-RUN docker/build --profile dist --binary --into /out
+RUN docker/build --binary --into /out
 
 FROM shape
 COPY --from=build /out/rootfs /

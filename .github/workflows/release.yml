@@ -29,7 +29,7 @@ jobs:
           sudo apt-get install -y debian-archive-keyring gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
           rustup target add aarch64-unknown-linux-gnu
       - run: docker/release "$GITHUB_REF_NAME"
-      - run: tests/ops/release/arm64 target/aarch64-unknown-linux-gnu/dist/larder
+      - run: tests/ops/release/arm64 target/aarch64-unknown-linux-gnu/release/larder
       - name: Push one image for both architectures
         env:
           TOKEN: ${{ github.token }}

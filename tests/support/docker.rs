@@ -9,7 +9,7 @@
 //! `.ci/run`. Otherwise `docker/build` compiles one, which takes minutes.
 
 use super::cluster::SECRET;
-use super::paths::{LARDER, in_repository};
+use super::paths::in_repository;
 use super::tool::{self, Finished};
 use std::env;
 use std::fs::{self, File};
@@ -57,7 +57,10 @@ pub struct Engine {
 /// skipped, or fails with `CI=true`.
 #[track_caller]
 pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
-    if !tool::is_installed("docker", &["--version"]) || compose_program().is_none() {
+    if !tool::is_installed("docker", &["--version"])
+        || compose_program().is_none()
+        || static_program().is_none()
+    {
         return;
     }
     if env::var_os(INSIDE).is_some() {
@@ -116,8 +119,19 @@ pub fn compose_program() -> Option<Vec<&'static str>> {
 }
 
 /// Arguments that make `docker/build` create [`IMAGE`].
-pub fn build_options() -> [&'static str; 4] {
-    ["--tag", IMAGE, "--of", LARDER]
+pub fn build_options() -> [String; 4] {
+    let program = static_program().expect("a test with an engine has the static program");
+    ["--tag".to_owned(), IMAGE.to_owned(), "--of".to_owned(), program]
+}
+
+/// The program under test with a static link, as images and packages have it. Skips the test and returns `None` without it.
+#[track_caller]
+pub fn static_program() -> Option<String> {
+    let program = env::var("LARDER_TEST_STATIC").ok();
+    if program.is_none() {
+        tool::skip("LARDER_TEST_STATIC names no static program", "run this test with tests/run system");
+    }
+    program
 }
 
 /// Runs one of the scripts that build, which must succeed. Its first run compiles and downloads tools.

@@ -1,6 +1,6 @@
 //! The commands of docs/guides/install.md and systemd.md, in a Docker engine and on hosts with a fresh Debian.
 
-use super::super::support::docker::{IMAGE, build_options, build_with, with_engine};
+use super::super::support::docker::{IMAGE, build_options, build_with, static_program, with_engine};
 use super::super::support::namespaces::Network;
 use super::super::support::pages;
 use super::super::support::paths::in_repository;
@@ -49,7 +49,8 @@ fn the_package_and_the_archive_install_in_a_fresh_debian() {
     if !debian::is_possible() {
         return;
     }
-    let packages = build_packages();
+    let Some(program) = static_program() else { return };
+    let packages = build_packages(&program);
     let network = Network::new(1);
     let [_, _, package, archive, _] = blocks_of(INSTALL);
     for (block, expected) in [(package, "PONG\n"), (archive, &format!("larder {VERSION}"))] {
@@ -64,7 +65,8 @@ fn systemd_runs_a_server_and_a_cluster() {
     if !debian::is_possible() {
         return;
     }
-    let packages = build_packages();
+    let Some(program) = static_program() else { return };
+    let packages = build_packages(&program);
     let network = Network::new(3);
     let hosts = [0, 1, 2].map(|place| Host::boot(&network, place, packages.path()));
     let [first, others @ ..] = &hosts;

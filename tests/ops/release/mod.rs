@@ -5,16 +5,16 @@
 mod debian;
 mod guides;
 
-use super::support::docker::{build_with, with_engine};
+use super::support::docker::{build_with, static_program, with_engine};
 use super::support::pages;
 use super::support::tool;
-use crate::support::paths::{LARDER, in_repository};
+use crate::support::paths::in_repository;
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The architecture of [`LARDER`], by Debian's name.
+/// The architecture of the program under test, by Debian's name.
 const ARCH: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 /// Highest exposure that `systemd-analyze security` may find, of 100.
 const EXPOSURE_MAX: u32 = 20;
@@ -40,11 +40,11 @@ fn assert_contains(text: &str, parts: &[&str]) {
     }
 }
 
-/// A folder with the package and the archive of the binary under test.
-fn build_packages() -> TempDir {
+/// A folder with the package and the archive of a static program.
+fn build_packages(program: &str) -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     let mut build = Command::new(in_repository("docker/package/build"));
-    build.args(["--of", LARDER, "--into"]).arg(folder.path());
+    build.args(["--of", program, "--into"]).arg(folder.path());
     // Compression would take most of the test's time.
     build_with(build.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     folder
@@ -71,7 +71,8 @@ fn the_package_is_complete_and_its_unit_is_hardened() {
     {
         return;
     }
-    let folder = build_packages();
+    let Some(program) = static_program() else { return };
+    let folder = build_packages(&program);
     let run = |script: &str| output_of(&mut bash(folder.path(), script));
     let shared = [
         "bin/larder\n",
@@ -133,7 +134,7 @@ fn a_release_has_all_its_files() {
         let repository = repository_with("Cargo.* LICENSE .cargo .github .gitignore docker docs src tests");
         let script = format!(
             "git tag v{VERSION}
-            docker/release v{VERSION} --arch {ARCH} --of {ARCH}='{LARDER}'
+            docker/release v{VERSION} --arch {ARCH} --of {ARCH}=\"$LARDER_TEST_STATIC\"
             cd target/release-{VERSION}
             sha256sum --check SHA256SUMS
             docker image rm larder:{VERSION}-{ARCH}
@@ -160,7 +161,6 @@ fn workflows_and_scripts_pass_their_linters() {
     let workflows = pages::files(".github/workflows", ".yml");
     assert!(!workflows.is_empty());
     output_of(Command::new("actionlint").args(workflows).current_dir(in_repository("")));
-    let scripts =
-        "docker/{build,release} docker/image/{bash,*.sh} docker/package/{build,p*} tests/ops/release/arm64";
+    let scripts = ".ci/run docker/{build,release} docker/image/{bash,*.sh} docker/package/{build,p*} tests/{run,ops/release/arm64}";
     output_of(&mut bash(&in_repository(""), &format!("shellcheck {scripts}")));
 }
