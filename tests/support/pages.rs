@@ -48,3 +48,16 @@ pub fn is_build(block: &str) -> bool {
     let first = block.split_whitespace().find(|word| !word.contains('=')).unwrap_or_default();
     matches!(first, "cargo" | "python3") || first.starts_with("tests/") || first.starts_with(".ci/")
 }
+
+/// The text without its generated tables and its blocks of code.
+pub fn prose(text: &str) -> String {
+    let parts =
+        text.split(": begin (").map(|part| part.split_once(": end -->").map_or(part, |(_, rest)| rest));
+    parts.collect::<String>().split("```").step_by(2).collect()
+}
+
+/// The texts between single backticks.
+pub fn code_spans(text: &str) -> Vec<String> {
+    let lines = prose(text);
+    lines.lines().flat_map(|line| line.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
+}

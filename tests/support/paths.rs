@@ -1,4 +1,4 @@
-//! Where the tests find the program and the files of the repository. Two packages compile this module.
+//! Where the tests find the program and the files of the repository. Several packages compile this module.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 pub const LARDER: &str =
     match (option_env!("CARGO_BIN_EXE_larder"), option_env!("CARGO_BIN_EXE_larder-under-test")) {
         (Some(path), _) | (None, Some(path)) => path,
-        (None, None) => panic!("this package builds no server"),
+        // `tidy` builds and starts no server.
+        (None, None) => "",
     };
 
 /// The top folder of the repository.

@@ -1,7 +1,7 @@
 //! Lengths of files, functions and folders, the heads of files, and the top level of the repository.
 
 use super::scan::functions;
-use super::{Source, assert_none, root, sources};
+use super::{Source, assert_none, repository, sources};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
@@ -108,7 +108,7 @@ fn every_file_starts_with_a_description() {
 
 #[test]
 fn the_top_level_of_the_repository_has_no_other_names() {
-    let entries = fs::read_dir(root()).unwrap_or_else(|error| panic!("{error}"));
+    let entries = fs::read_dir(repository()).unwrap_or_else(|error| panic!("{error}"));
     let found = entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .filter(|name| !TOP_LEVEL.contains(&name.as_str()))

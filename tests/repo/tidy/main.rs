@@ -1,15 +1,24 @@
-//! Rules for source files that no compiler checks: import cycles within a crate, lengths, style, and banned calls.
+//! Rules that no compiler checks: import cycles within a crate, lengths, style, banned calls, and the links of the pages.
 //!
 //! Every rule reads plain text and knows neither macros nor types. Lists of exceptions may only shrink: an
 //! unnecessary exception fails its test. Each rule also has a test with a violation that it must find.
 
 mod bans;
 mod debug_format;
+mod features;
 mod files;
 mod graph;
+mod handbook;
+#[allow(dead_code, reason = "other test programs use the rest")]
+#[path = "../../support/pages.rs"]
+mod pages;
+#[allow(dead_code, reason = "other test programs use the rest")]
+#[path = "../../support/paths.rs"]
+mod paths;
 mod scan;
 mod style;
 
+use paths::repository;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -29,14 +38,10 @@ impl Source {
     }
 }
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("this package is in tests/repo/tidy")
-}
-
 fn sources() -> Vec<Source> {
     let mut files = Vec::new();
     for top in ["src", "tests"] {
-        collect(&root().join(top), &mut files);
+        collect(&repository().join(top), &mut files);
     }
     files.sort();
     assert!(files.len() > 5, "only {} source files found", files.len());
@@ -56,7 +61,7 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) {
 
 fn read(file: &Path) -> Source {
     let text = fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    let path = file.strip_prefix(root()).unwrap_or(file).to_string_lossy().replace('\\', "/");
+    let path = file.strip_prefix(repository()).unwrap_or(file).to_string_lossy().replace('\\', "/");
     Source::new(&path, &text)
 }
 

@@ -16,7 +16,7 @@ pub fn has_word(text: &str, word: &str) -> bool {
 
 /// The words that occur in `text`, also within other words. That is much faster than a search in each line.
 pub fn occurring<'a>(text: &str, words: &[&'a str]) -> Vec<&'a str> {
-    let occurs = |word: &&str| memchr::memmem::find(text.as_bytes(), word.as_bytes()).is_some();
+    let occurs = |word: &&str| text.contains(*word);
     words.iter().copied().filter(occurs).collect()
 }
 
@@ -222,7 +222,7 @@ fn literal_end(bytes: &[u8], at: usize) -> Option<usize> {
         return None;
     }
     let rest = &bytes[at..];
-    let line = |rest: &[u8]| memchr::memchr(b'\n', rest).unwrap_or(rest.len());
+    let line = |rest: &[u8]| rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
     match rest[0] {
         b'/' if rest.starts_with(b"//") => Some(at + line(rest)),
         b'/' if rest.starts_with(b"/*") => Some(block_comment_end(bytes, at)),
