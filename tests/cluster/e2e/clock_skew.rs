@@ -3,9 +3,9 @@
 //!
 //! For that test the server must read the time through the C library, so that the test can replace it:
 //! ```text
-//! RUSTFLAGS="--cfg rustix_use_libc" cargo build --profile checks --target-dir target/clocks
-//! LARDER_TEST_CLOCKS=$PWD/target/clocks/$(rustc --print host-tuple)/checks/larder \
-//!     cargo test --profile checks --test cluster_e2e -- --ignored --nocapture clock_skew
+//! RUSTFLAGS="--cfg rustix_use_libc" cargo build --target-dir target/clocks
+//! LARDER_TEST_CLOCKS=$PWD/target/clocks/debug/larder \
+//!     cargo test -p larder-system-tests --test cluster_e2e -- --ignored --nocapture clock_skew
 //! ```
 
 use std::env;

@@ -1,7 +1,7 @@
 //! Nodes crash at random moments while slots migrate: the source, the target or the leader. The others soon
 //! serve all slots. Clients read the last written value, or nothing.
 //!
-//! `LARDER_TEST_KILLS=200 cargo test --profile checks --test cluster_e2e -- --ignored --nocapture crashes` kills
+//! `LARDER_TEST_KILLS=200 cargo test -p larder-system-tests --test cluster_e2e -- --ignored --nocapture crashes` kills
 //! 200 nodes.
 
 use std::collections::HashMap;

@@ -1,7 +1,7 @@
 //! A long list and a long stream are written and read continuously while their node drains. No element is
 //! lost, duplicated or reordered, and clients wait no longer than for any other slot.
 //!
-//! `LARDER_TEST_QUEUE=2000000 cargo test --profile checks --test cluster_e2e -- --nocapture queues` uses a
+//! `LARDER_TEST_QUEUE=2000000 cargo test -p larder-system-tests --test cluster_e2e -- --nocapture queues` uses a
 //! queue of 30 MB.
 
 use std::collections::VecDeque;

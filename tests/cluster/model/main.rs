@@ -5,7 +5,7 @@
 //! seconds. The following command explores all states up to a number of ticks. A lease can expire on a slow
 //! clock after 3 ticks. That takes three minutes on one core and 4 GB for 17 million states.
 //! ```text
-//! LARDER_MODEL_DEPTH=3 cargo test --profile checks --test model -- --nocapture --test-threads 1 all_rules
+//! LARDER_MODEL_DEPTH=3 cargo test --test model -- --nocapture --test-threads 1 all_rules
 //! ```
 
 mod absences;

@@ -351,7 +351,7 @@ fn a_slow_and_lossy_network_causes_no_failover() {
     assert!(expired <= 1.0, "{expired} leases of one node expired in a minute");
 }
 
-/// `LARDER_TEST_SLOW_SECONDS=600 cargo test --profile checks --test partitions -- --ignored --nocapture
+/// `LARDER_TEST_SLOW_SECONDS=600 cargo test -p larder-system-tests --test partitions -- --ignored --nocapture
 /// fifth`
 #[test]
 #[ignore = "nightly: the result is a matter of luck, and says most over ten minutes"]
@@ -365,7 +365,7 @@ fn losing_a_fifth_of_all_packets_causes_few_failovers() {
 }
 
 /// Four busy processes compete with five nodes for the processors: `LARDER_TEST_SLOW_SECONDS=600 cargo test
-/// --profile checks --test partitions -- --ignored --nocapture busy`
+/// -p larder-system-tests --test partitions -- --ignored --nocapture busy`
 #[test]
 #[ignore = "nightly: takes the whole machine"]
 fn busy_processors_cause_few_failovers() {

@@ -5,7 +5,7 @@
 //! smaller one in every run.
 //!
 //! ```text
-//! LARDER_TEST_CROWD=30 cargo test --profile checks --test partitions -- --ignored --nocapture scale
+//! LARDER_TEST_CROWD=30 cargo test -p larder-system-tests --test partitions -- --ignored --nocapture scale
 //! ```
 
 use std::env;

@@ -25,7 +25,7 @@
 //!
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised times.
 //!
-//! `LARDER_SIM_SEEDS=100000 cargo test --profile checks --test simulation` sets the number of seeds with random
+//! `LARDER_SIM_SEEDS=100000 cargo test --test simulation` sets the number of seeds with random
 //! faults. The other tests scale their numbers by the same factor, and are ignored if less than one seed is left.
 //! `LARDER_SIM_FROM` sets the first seed, and every test must pass with any seed. A failure names its seed.
 //! `LARDER_SIM_SEED=n` repeats that seed and prints all events and the logs of the nodes. A seed determines

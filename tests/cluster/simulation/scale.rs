@@ -1,7 +1,7 @@
 //! Many nodes that start at once. They soon form one cluster, know each other, and send little traffic when
 //! idle.
 //!
-//! `LARDER_SIM_NODES=100 cargo test --profile checks --test simulation -- --nocapture many_nodes` uses 100
+//! `LARDER_SIM_NODES=100 cargo test --test simulation -- --nocapture many_nodes` uses 100
 //! nodes.
 
 use crate::host::Host;
