@@ -32,9 +32,12 @@ pub type Fields = HashMap<String, String>;
 /// A blocking connection to a client port. As a reader, it gives the bytes after the last reply.
 pub struct ServerConnection {
     stream: Box<dyn ByteStream>,
+    /// It keeps its length between reads, so that a read need not zero its space again.
     received: Vec<u8>,
     /// Bytes of `received` that were used.
     used: usize,
+    /// Bytes of `received` that came from the server. The rest is space for the next read.
+    filled: usize,
     framer: ReplyFramer,
 }
 
@@ -51,7 +54,7 @@ impl ServerConnection {
     /// Connects, and sends nothing.
     pub fn open_without_login(target: &ServerTarget) -> anyhow::Result<Self> {
         let stream = target.endpoint.connect(target.timeout)?;
-        Ok(Self { stream, received: Vec::new(), used: 0, framer: ReplyFramer::default() })
+        Ok(Self { stream, received: Vec::new(), used: 0, filled: 0, framer: ReplyFramer::default() })
     }
 
     /// Sends a command and reads its reply. An error reply becomes an `Err`.
@@ -133,7 +136,7 @@ impl ServerConnection {
     /// Returns `None` if a read has timed out or would block. The next call goes on with the same reply.
     fn try_receive(&mut self, max_bytes: usize) -> anyhow::Result<Option<&[u8]>> {
         loop {
-            let unused = &self.received[self.used..];
+            let unused = &self.received[self.used..self.filled];
             if unused.first() == Some(&TLS_ALERT) {
                 bail!("this port uses TLS; connect with --tls and --cacert FILE, or with a rediss:// URL");
             }
@@ -146,12 +149,7 @@ impl ServerConnection {
                 Ok(None) => bail!("the reply exceeds {max_bytes} bytes"),
                 Err(_) => bail!(INVALID_REPLY),
             }
-            self.received.drain(..std::mem::take(&mut self.used));
-            let before = self.received.len();
-            self.received.resize(before + READ_BYTES, 0);
-            let read = self.stream.read(&mut self.received[before..]);
-            self.received.truncate(before + *read.as_ref().unwrap_or(&0));
-            match read {
+            match self.read_more() {
                 Ok(0) => bail!("the server closed the connection"),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
@@ -162,6 +160,22 @@ impl ServerConnection {
         }
     }
 
+    /// Drops the used bytes, and reads once. Returns the number of new bytes.
+    fn read_more(&mut self) -> io::Result<usize> {
+        if self.used > 0 {
+            self.received.copy_within(self.used..self.filled, 0);
+            self.filled -= self.used;
+            self.used = 0;
+        }
+        let end = self.filled + READ_BYTES;
+        if self.received.len() < end {
+            self.received.resize(end, 0);
+        }
+        let read = self.stream.read(&mut self.received[self.filled..end])?;
+        self.filled += read;
+        Ok(read)
+    }
+
     /// Turns this into a connection that never waits.
     pub fn into_duplex(self) -> anyhow::Result<Duplex> {
         self.stream.stop_blocking()?;
@@ -170,6 +184,7 @@ impl ServerConnection {
 
     /// Makes these bytes the next ones to be read.
     pub fn unread(&mut self, bytes: Vec<u8>) {
+        self.filled = self.filled - self.used + bytes.len();
         self.received.splice(..std::mem::take(&mut self.used), bytes);
     }
 
@@ -181,7 +196,7 @@ impl ServerConnection {
 
 impl Read for ServerConnection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match &self.received[self.used..] {
+        match &self.received[self.used..self.filled] {
             [] => self.stream.read(buffer),
             mut unused => {
                 let read = unused.read(buffer)?;

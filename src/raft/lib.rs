@@ -3,7 +3,7 @@
 //! Every node opens one [`Consensus`], which is idle until the node becomes a voter. Messages of other voters
 //! enter through [`Consensus::handle`] and leave through a [`RaftTransport`]. Changes are proposed to the
 //! leader with [`Consensus::propose`]; [`Consensus::table`] publishes the result. No other crate uses
-//! openraft. The folder `no_histograms` is a small crate that turns off its statistics.
+//! openraft.
 //!
 //! Public functions return boxed futures. The body of an `async fn` is compiled in the crate that awaits it, and all of
 //! openraft would be optimized there.
