@@ -6,6 +6,7 @@ use crate::state_file::StoredSnapshot;
 use crate::state_machine::to_raft_snapshot;
 use futures_util::future::BoxFuture;
 use larder_cluster::generation::Generation;
+use openraft::raft::StreamAppendError;
 
 impl Consensus {
     /// Handles a message from the [`super::RaftTransport`] of another node, and returns the response. Any
@@ -34,7 +35,8 @@ impl Consensus {
         let is_leaders = message.request.is_from_leader();
         let reply = match message.request {
             RaftRequest::Append(append) => {
-                self.with_rng_seed(raft.append_entries(append)).await.map(RaftReply::Append)
+                let appended = self.with_rng_seed(raft.append_entries(append)).await;
+                appended.map(|result| RaftReply::Append(result.map_err(StreamAppendError::from)))
             }
             RaftRequest::PreVote(vote) => self.with_rng_seed(raft.pre_vote(vote)).await.map(RaftReply::Vote),
             RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(RaftReply::Vote),
@@ -60,10 +62,7 @@ impl Consensus {
         is_leaders: bool,
         reply: Result<RaftReply, String>,
     ) -> Result<RaftReply, String> {
-        let is_late = matches!(
-            &reply,
-            Err(_) | Ok(RaftReply::Append(openraft::raft::AppendEntriesResponse::HigherVote(_)))
-        );
+        let is_late = matches!(&reply, Err(_) | Ok(RaftReply::Append(Err(StreamAppendError::HigherVote(_)))));
         if is_leaders && !is_late {
             self.shared.contact.notify_one();
         }

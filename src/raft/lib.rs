@@ -107,7 +107,7 @@ impl Timing {
             enable_leader_restore: Some(false),
             // A node whose directory was restored from a backup has a shorter log than it has acknowledged.
             allow_log_reversion: Some(true),
-            backoff: "50ms 100ms 200ms ...500ms".to_owned(),
+            backoff: Some("50ms 100ms 200ms ...500ms".to_owned()),
             ..Config::default()
         }
     }

@@ -13,8 +13,8 @@ use std::time::Duration;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,8 @@ pub enum RaftRequest {
 /// Response to the request in a [`RaftMessage`].
 #[derive(Serialize, Deserialize)]
 pub enum RaftReply {
-    Append(AppendEntriesResponse<TypeConfig>),
+    /// It has no hint for a conflict, because the log is short enough for the leader to search it.
+    Append(StreamAppendResult<TypeConfig>),
     Vote(VoteResponse<TypeConfig>),
     Snapshot(SnapshotResponse<TypeConfig>),
     Transfer(TransferLeaderResponse<TypeConfig>),
@@ -232,9 +233,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, NetworkError> {
+    ) -> Result<AppendResult<TypeConfig>, NetworkError> {
         match self.call(RPCTypes::AppendEntries, RaftRequest::Append(rpc), &option).await? {
-            RaftReply::Append(reply) => Ok(reply),
+            RaftReply::Append(reply) => Ok(reply.map_err(AppendError::from)),
             _ => Err(unexpected_reply()),
         }
     }

@@ -226,5 +226,5 @@ fn replicated_index(metrics: &Metrics, id: NodeId) -> Option<u64> {
 }
 
 fn learners(metrics: &openraft::RaftMetrics<TypeConfig>) -> BTreeSet<NodeId> {
-    metrics.membership_config.membership().learner_ids().collect()
+    metrics.membership_config.membership().non_write_voter_ids().collect()
 }

@@ -163,7 +163,7 @@ fn summarize(
     is_heard: bool,
 ) -> RaftStatus {
     let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
-    let learners = metrics.membership_config.membership().learner_ids().collect();
+    let learners = metrics.membership_config.membership().non_write_voter_ids().collect();
     let running = metrics.running_state.is_ok();
     let alone = voters.len() == 1 && voters.contains(&id);
     let answered = metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= timing.node_timeout());

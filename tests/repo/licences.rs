@@ -1,13 +1,16 @@
 //! `cargo deny` accepts the dependencies by the rules of `.deny.toml`: their licences, their sources, and RustSec's
 //! advisories where that database can be reached.
 
+#[path = "../support/paths.rs"]
+#[expect(dead_code, reason = "other test programs use the rest")]
+mod paths;
 #[path = "../support/tool.rs"]
 #[expect(dead_code, reason = "other test programs use the rest")]
 mod tool;
 #[path = "../support/versions.rs"]
 mod versions;
 
-use crate::support::paths::repository;
+use paths::repository;
 use std::io::{Write, stderr};
 use std::process::Command;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_yaml_ng::Deserializer;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Path of the alerting rules.
 pub const ALERTS: &str = "prometheus/rules/larder-alerts.yml";

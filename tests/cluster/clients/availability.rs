@@ -12,7 +12,6 @@
 
 use std::env;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 
 use crate::callers::python;
