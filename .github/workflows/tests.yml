@@ -16,6 +16,9 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+        with:
+          # A test compares the samples of the formats with those of the last release's tag.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
       # Tests with network namespaces and containers need root.
