@@ -277,3 +277,13 @@ fn entries_of_mixed_sizes_fill_a_small_limit() {
         held_bytes * 100 >= LIMIT_BYTES * 88
     });
 }
+
+/// No variable or file of cargo sets them, so a build from outside of the repository has them, too.
+#[test]
+fn the_program_brings_its_settings_of_the_allocator() {
+    let server = Server::start(&[]);
+    let report = server.connect().line("MEMORY MALLOC-STATS").text();
+    for setting in ["opt.cache_oblivious: false", "opt.oversize_threshold: 262144"] {
+        assert!(report.contains(setting), "no {setting} in\n{report}");
+    }
+}
