@@ -1,4 +1,4 @@
-//! The verdict of a server on itself or on its cluster, with which `larder status` and `larder cluster status` begin.
+//! The health status of a server or of its cluster, with which `larder status` and `larder cluster status` begin.
 //!
 //! It comes from the overview. `INFO health` has it too, for a user who may not run OVERVIEW.
 
@@ -13,13 +13,13 @@ use larder_base::text::{counted, duration, time_of_day};
 use larder_client::connection::{Fields, ServerConnection};
 use larder_client::endpoint::ServerTarget;
 use larder_cluster::forecast::Shortfall;
-use larder_cluster::health::{Health, Verdict};
+use larder_cluster::health::{Health, HealthStatus};
 use larder_hub::overview::model::{Condition, NodeRow, Overview};
 
 /// Digits of a node id in reports.
 const ID_SHOWN: usize = 8;
 
-/// A verdict, and the members of the cluster.
+/// A health status, and the members of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HealthReport {
     pub health: Health,
@@ -53,9 +53,9 @@ impl HealthInfo {
     }
 
     fn parse(fields: &Fields) -> Option<Self> {
-        let verdict = fields.get("health_verdict")?;
+        let status = fields.get("health_status")?;
         let health = Health {
-            verdict: Verdict::ALL.into_iter().find(|known| known.name() == verdict)?,
+            status: HealthStatus::ALL.into_iter().find(|known| known.name() == status)?,
             reason: fields.get("health_reason")?.clone(),
             next_step: fields.get("health_next_step")?.clone(),
             survivable_failures: fields.get("health_survivable_failures")?.parse().ok()?,
@@ -101,10 +101,10 @@ fn parse_shortfall(value: &str) -> Option<Shortfall> {
 }
 
 impl HealthReport {
-    /// The verdict of an overview.
+    /// The health status of an overview.
     pub(crate) fn of(overview: &Overview) -> Self {
         let health = Health {
-            verdict: overview.health,
+            status: overview.health,
             reason: overview.reason.clone(),
             next_step: overview.next_step.clone(),
             survivable_failures: overview.survivable_failures,
@@ -116,10 +116,10 @@ impl HealthReport {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The verdict, the next step, the failures that a cluster survives, and its absent members.
+    /// The health status, the next step, the failures that a cluster survives, and its absent members.
     pub(crate) fn text(&self, now_ms: u64) -> String {
-        let Health { verdict, reason, next_step, survivable_failures } = &self.health;
-        let mut text = line("health", &format!("{}: {reason}", verdict.name()));
+        let Health { status, reason, next_step, survivable_failures } = &self.health;
+        let mut text = line("health", &format!("{}: {reason}", status.name()));
         if !next_step.is_empty() {
             text += &line("next", next_step);
         }
@@ -148,7 +148,7 @@ impl HealthReport {
             }));
         }
         json!({
-            "health": self.health.verdict,
+            "health": self.health.status,
             "reason": self.health.reason,
             "next_step": self.health.next_step,
             "survivable_failures": self.health.survivable_failures,
@@ -156,12 +156,12 @@ impl HealthReport {
         })
     }
 
-    /// A text with the exit code of the verdict.
+    /// A text with the exit code of the health status.
     pub(crate) fn output(&self, text: String) -> Output {
-        let exit_code = match self.health.verdict {
-            Verdict::Ok => 0,
-            Verdict::Degraded => 2,
-            Verdict::Down => 3,
+        let exit_code = match self.health.status {
+            HealthStatus::Ok => 0,
+            HealthStatus::Degraded => 2,
+            HealthStatus::Down => 3,
         };
         Output { text, exit_code }
     }

@@ -16,7 +16,7 @@
 //! - `watch`: the subcommands that show the overview
 //! - `probe`: `larder healthcheck`
 //! - `transfer`: `larder import`, `larder export` and `larder upgrade`
-//! - `health`: the lines and the exit code of a verdict
+//! - `health`: the lines and the exit code of a health status
 //! - `table`: tables of text
 //! - `output`: writes to the standard output and error, without the control characters in a server's texts
 //! - `signals`: Ctrl-C for subcommands that have to clean up

@@ -1,4 +1,4 @@
-//! Health: one verdict on the whole cluster, with its reason and the next step. The command line, `INFO` and the
+//! Health: one status for the whole cluster, with its reason and the next step. The command line, `INFO` and the
 //! metrics all show this one.
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ const NAMED_MAX: usize = 3;
 /// The state of a server or cluster. Later variants are worse.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum HealthStatus {
     /// All slots are served, and have their replicas.
     Ok,
     /// All slots are served, but something needs attention.
@@ -26,7 +26,7 @@ pub enum Verdict {
     Down,
 }
 
-impl Verdict {
+impl HealthStatus {
     pub const ALL: [Self; 3] = [Self::Ok, Self::Degraded, Self::Down];
 
     /// The word in reports and metrics.
@@ -39,10 +39,10 @@ impl Verdict {
     }
 }
 
-/// A verdict and its explanation. The texts are single lines without a final period.
+/// A health status and its explanation. The texts are single lines without a final period.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    pub verdict: Verdict,
+    pub status: HealthStatus,
     pub reason: String,
     /// Empty if there is nothing to do.
     pub next_step: String,
@@ -51,9 +51,9 @@ pub struct Health {
 }
 
 impl Health {
-    /// A verdict on something that survives no failure.
-    pub fn new(verdict: Verdict, reason: impl Into<String>, next_step: impl Into<String>) -> Self {
-        Self { verdict, reason: reason.into(), next_step: next_step.into(), survivable_failures: 0 }
+    /// A health status of something that survives no failure.
+    pub fn new(status: HealthStatus, reason: impl Into<String>, next_step: impl Into<String>) -> Self {
+        Self { status, reason: reason.into(), next_step: next_step.into(), survivable_failures: 0 }
     }
 }
 
@@ -82,7 +82,7 @@ pub fn assess(seen: &Observations<'_>) -> Health {
     let quorum = seen.voters.len() / 2 + 1;
     let health = outage(seen, working).or_else(|| weakness(seen)).unwrap_or_else(|| {
         let nodes = counted_with_verb(seen.table.members.len() as u64, "node", "serves", "serve");
-        Health::new(Verdict::Ok, format!("{nodes} all slots"), "")
+        Health::new(HealthStatus::Ok, format!("{nodes} all slots"), "")
     });
     let staying = seen
         .voters
@@ -95,7 +95,7 @@ pub fn assess(seen: &Observations<'_>) -> Health {
 /// The reason why commands fail, if they do. `working` voters can vote.
 fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
     let table = seen.table;
-    let down = |reason: String, next_step: String| Some(Health::new(Verdict::Down, reason, next_step));
+    let down = |reason: String, next_step: String| Some(Health::new(HealthStatus::Down, reason, next_step));
     if let Some(reason) = seen.missing_lease {
         if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
             return down(format!("{names} cannot write to dir"), "free some space there".to_owned());
@@ -136,7 +136,8 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
 /// The reason why a cluster that serves all slots needs attention, if it does.
 fn weakness(seen: &Observations<'_>) -> Option<Health> {
     let table = seen.table;
-    let degraded = |reason: String, next_step: &str| Some(Health::new(Verdict::Degraded, reason, next_step));
+    let degraded =
+        |reason: String, next_step: &str| Some(Health::new(HealthStatus::Degraded, reason, next_step));
     let up = table.members.iter().filter(|member| is_up(seen, member)).count();
     let count = format!("{up} of {} nodes serve", table.members.len());
     let has_failed = |member: &Member| !is_up(seen, member) && !member.is_restarting();
@@ -170,8 +171,8 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     )
 }
 
-/// The verdict of the node `own` on the broken links, if there are any. It is `down` while a gateway fails for some
-/// slots, except that a node which has stepped aside counts only in its own verdict.
+/// The health status that broken links give the node `own`, if there are any. It is `down` while a gateway fails for some
+/// slots, except that a node which has stepped aside counts only in its own health status.
 pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
     let links = table.broken_links();
     let mut phrases = Vec::new();
@@ -198,9 +199,9 @@ pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
         Some(names) => {
             let reason =
                 format!("{reason}; {} not served at the gateway of {names}", with_verb(&slots, "is", "are"));
-            Health::new(Verdict::Down, reason, next_step)
+            Health::new(HealthStatus::Down, reason, next_step)
         }
-        None => Health::new(Verdict::Degraded, reason, next_step),
+        None => Health::new(HealthStatus::Degraded, reason, next_step),
     })
 }
 
@@ -247,7 +248,7 @@ fn names(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Opti
 mod tests {
     use std::net::SocketAddr;
 
-    use super::{Health, Observations, Verdict, assess};
+    use super::{Health, HealthStatus, Observations, assess};
     use crate::id::{NodeId, NodeProcess};
     use crate::slot_table::in_sync::NO_REPLICAS;
     use crate::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable};
@@ -284,29 +285,30 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(health: &Health, verdict: Verdict, survivable_failures: usize, reason: &str) {
-        assert_eq!(
-            (health.verdict, health.survivable_failures),
-            (verdict, survivable_failures),
-            "{health:?}"
-        );
+    fn check(health: &Health, status: HealthStatus, survivable_failures: usize, reason: &str) {
+        assert_eq!((health.status, health.survivable_failures), (status, survivable_failures), "{health:?}");
         assert!(health.reason.contains(reason), "{health:?}");
-        assert_eq!(health.next_step.is_empty(), verdict == Verdict::Ok, "{health:?}");
+        assert_eq!(health.next_step.is_empty(), status == HealthStatus::Ok, "{health:?}");
     }
 
     #[test]
     fn absent_members_are_named() {
         let voters = [1, 2, 3].map(id);
         let mut table = table();
-        check(&assess(&seen(&table, &voters)), Verdict::Ok, 1, "3 nodes serve");
+        check(&assess(&seen(&table, &voters)), HealthStatus::Ok, 1, "3 nodes serve");
         table.members[2].absence = Some(Absence { wait_s: 10, ..Absence::default() });
-        check(&assess(&seen(&table, &voters)), Verdict::Degraded, 0, "2 of 3 nodes serve; cache-3 went down");
+        check(
+            &assess(&seen(&table, &voters)),
+            HealthStatus::Degraded,
+            0,
+            "2 of 3 nodes serve; cache-3 went down",
+        );
         table.members[2].state = MembershipState::Restarting;
-        check(&assess(&seen(&table, &voters)), Verdict::Degraded, 0, "stopped for a restart");
+        check(&assess(&seen(&table, &voters)), HealthStatus::Degraded, 0, "stopped for a restart");
         table.members[0].absence = table.members[2].absence.take();
         check(
             &assess(&seen(&table, &voters)),
-            Verdict::Down,
+            HealthStatus::Down,
             0,
             "16,384 slots are not served, because cache-1",
         );
@@ -318,14 +320,19 @@ mod tests {
         let table = table();
         let all_well = seen(&table, &voters);
         let last = &voters[2..];
-        check(&assess(&Observations { unreachable: &voters[..1], ..all_well }), Verdict::Down, 0, "cache-1");
+        check(
+            &assess(&Observations { unreachable: &voters[..1], ..all_well }),
+            HealthStatus::Down,
+            0,
+            "cache-1",
+        );
         check(
             &assess(&Observations { unable_to_vote: last, ..all_well }),
-            Verdict::Degraded,
+            HealthStatus::Degraded,
             0,
             "cannot write",
         );
         let alone = Observations { unreachable: &voters[1..], missing_lease: Some("no leader"), ..all_well };
-        check(&assess(&alone), Verdict::Down, 0, "1 of 3 voters");
+        check(&assess(&alone), HealthStatus::Down, 0, "1 of 3 voters");
     }
 }

@@ -15,7 +15,7 @@
 //! - [`rebalance`]: the leader's placement after a change of the members, and the hand-overs that lead to it.
 //! - [`owner_ages`]: delays the share of a new node until clients know the node.
 //! - [`absences`]: the time for which the leader waits for a member that has stopped or failed.
-//! - [`health`]: the verdict on the cluster, for operators.
+//! - [`health`]: the health status of the cluster, for operators.
 //! - [`forecast`]: whether a node may drain or stop now, and the keys or the quorum that this would cost.
 //! - [`lease`]: the leader's record of leases, which decides when a node is dead.
 //! - [`saved_node`]: the state that a node saves with its keys for a restart.

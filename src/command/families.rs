@@ -23,7 +23,7 @@ static FAMILIES: &[&[Spec]] = &[
     string::edit::COMMANDS,
     string::multi::COMMANDS,
     string::lcs::COMMANDS,
-    cache::lease::COMMANDS,
+    cache::getlease::COMMANDS,
     bitmap::bit::COMMANDS,
     bitmap::count::COMMANDS,
     bitmap::op::COMMANDS,

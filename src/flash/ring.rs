@@ -4,6 +4,8 @@
 //! overwritten       floor                                          head
 //!      | to be forgotten | on the disk | sealed buffers | open buffer |
 //! ```
+//!
+//! The *floor* is the position below which the keys of all records are evicted, because the ring overwrites them next.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -48,7 +48,7 @@ impl FlashStats {
     }
 }
 
-/// A reason for the verdict `degraded`.
+/// A reason for the health status `degraded`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
     /// The disk is stalled.

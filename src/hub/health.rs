@@ -1,8 +1,8 @@
-//! The verdict on a single server, or on the cluster of a node. INFO, the metrics and the command line show this one.
+//! The health status of a single server, or of the cluster of a node. INFO, the metrics and the command line show this one.
 
 use crate::Hub;
 use crate::cluster::NodeState;
-use larder_cluster::health::{self, Health, Observations, Verdict};
+use larder_cluster::health::{self, Health, HealthStatus, Observations};
 use larder_config::choices::EvictionPolicy;
 use larder_store::flash::Trouble;
 
@@ -11,24 +11,24 @@ impl Hub {
     pub fn health(&self) -> Health {
         let whole = match self.cluster.is_enabled() {
             true => self.cluster_health(),
-            false => Health::new(Verdict::Ok, "the server serves all keys", ""),
+            false => Health::new(HealthStatus::Ok, "the server serves all keys", ""),
         };
         // A client of a load balancer does not know which node has answered.
         let subject = if self.cluster.is_enabled() { self.node_name() } else { "the server".to_owned() };
         match self.own_problem(&subject) {
             // A node that is loading cannot judge its cluster. Otherwise the cluster's problem matters more.
-            Some(own) if own.verdict == Verdict::Down || whole.verdict == Verdict::Ok => {
+            Some(own) if own.status == HealthStatus::Down || whole.status == HealthStatus::Ok => {
                 Health { survivable_failures: whole.survivable_failures, ..own }
             }
             _ => whole,
         }
     }
 
-    /// Slot table and lease are read now, so the verdict never contradicts a report that shows them beside it.
+    /// Slot table and lease are read now, so the health status never contradicts a report that shows them beside it.
     fn cluster_health(&self) -> Health {
         let status = self.cluster.status();
         if status.incarnation == 0 {
-            return Health::new(Verdict::Down, "this node is starting", "wait");
+            return Health::new(HealthStatus::Down, "this node is starting", "wait");
         }
         let view = self.cluster.router.view();
         let missing_lease = match status.state(self.cluster.router.is_leased(self.clock.boot_ns())) {
@@ -50,7 +50,7 @@ impl Hub {
         });
         match health::assess_links(&view.table, status.node_id) {
             // A broken link is the cause of lesser problems, such as missing replicas.
-            Some(broken) if whole.verdict != Verdict::Down => {
+            Some(broken) if whole.status != HealthStatus::Down => {
                 let at_fault = view.table.members_at_fault();
                 let lost_votes = at_fault.iter().filter(|id| status.voters.contains(id)).count();
                 Health { survivable_failures: whole.survivable_failures.saturating_sub(lost_votes), ..broken }
@@ -62,14 +62,14 @@ impl Hub {
     /// A problem that only this process knows of. The reason calls it `subject`. It may be public, so it has no path.
     pub fn own_problem(&self, subject: &str) -> Option<Health> {
         let degraded =
-            |reason: String, next_step: &str| Some(Health::new(Verdict::Degraded, reason, next_step));
+            |reason: String, next_step: &str| Some(Health::new(HealthStatus::Degraded, reason, next_step));
         if let Some(progress) = self.persistence.load_progress(self.clock.wall_ms()) {
-            return Some(Health::new(Verdict::Down, format!("{subject} is {progress}"), "wait"));
+            return Some(Health::new(HealthStatus::Down, format!("{subject} is {progress}"), "wait"));
         }
         if self.shutdown_signal.requested().is_some() {
             // Other nodes take over the slots of a node.
-            let verdict = if self.cluster.is_enabled() { Verdict::Degraded } else { Verdict::Down };
-            return Some(Health::new(verdict, format!("{subject} is shutting down"), "wait for its end"));
+            let status = if self.cluster.is_enabled() { HealthStatus::Degraded } else { HealthStatus::Down };
+            return Some(Health::new(status, format!("{subject} is shutting down"), "wait for its end"));
         }
         if self.config.load().maxmemory_policy == EvictionPolicy::NoEviction && self.keyspace.is_over_limit()
         {

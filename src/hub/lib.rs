@@ -13,7 +13,7 @@
 //! cache/           prefix rules, running purges, and the shapes of keys under GUARD
 //! memory/          the memory of the process beside its data, and the allocator
 //! mailboxes/       requests to the threads for snapshots, replication and shutdown, and their progress
-//! health           the verdict on this server or its cluster
+//! health           the health status of this server or its cluster
 //! process          identity of this process
 //! ```
 #![warn(unreachable_pub)]

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::node::Node;
 use super::pubsub_state::DedupFilter;
 use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
-use crate::control::{doubles, recovery};
+use crate::control::{duplicate_nodes, recovery};
 use crate::rpc::abridged::{self, ABRIDGED};
 use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::transport::frame::PeerHello;
@@ -43,7 +43,7 @@ impl RpcServer {
 
 impl RequestHandler for RpcServer {
     fn admits(&self, from: &PeerHello) -> BoxFuture<'static, bool> {
-        Box::pin(doubles::admit(Arc::clone(&self.node), from.process(), from.peer_addr))
+        Box::pin(duplicate_nodes::admit(Arc::clone(&self.node), from.process(), from.peer_addr))
     }
 
     fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {
@@ -167,7 +167,7 @@ async fn handle_request(
 /// Answers as a replica, unless the slot table lists another process of this node. The primary means that one, and would
 /// take this one's response for the state of that one's copies.
 async fn answer_primary(node: &Node, from: NodeProcess, request: &RpcRequest, payload: &[u8]) -> RpcResponse {
-    if doubles::other_process(&node.ownership().table(), node.process()).is_some() {
+    if duplicate_nodes::other_process(&node.ownership().table(), node.process()).is_some() {
         return RpcResponse::Refused("the slot table lists another process of the replica".to_owned());
     }
     node.receiver().handle(from, request, payload).await

@@ -13,8 +13,8 @@ use super::node::{Node, NodeParts};
 use crate::control::bootstrap::{self, BootstrapContext};
 use crate::control::bootstrap_files::{self, BootstrapFileError};
 use crate::control::{
-    admin, advertised_address, cleanup, controller, databases, departure, doubles, reconnect, recovery,
-    registration, status,
+    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes, reconnect,
+    recovery, registration, status,
 };
 use crate::dispatch::RpcServer;
 use crate::events;
@@ -313,7 +313,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(handover::give_back(Arc::clone(node)));
     tokio::spawn(databases::place_requested(Arc::clone(node)));
     tokio::spawn(clock_steps::run(Arc::clone(node)));
-    tokio::spawn(doubles::watch(Arc::clone(node)));
+    tokio::spawn(duplicate_nodes::watch(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
     tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(client_notices::run(hub, Arc::clone(ownership.loss_notifier())));

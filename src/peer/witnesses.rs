@@ -76,5 +76,5 @@ pub(crate) fn answer(node: &Node) -> (RpcResponse, Vec<u8>) {
 }
 
 fn own_statement(node: &Node) -> Statement {
-    Statement { log_end: node.consensus().log_end(), copies: node.ownership().followed().to_ranges() }
+    Statement { log_end: node.consensus().log_end(), copies: node.ownership().replica_slots().to_ranges() }
 }

@@ -83,11 +83,11 @@ impl Timing {
     }
 
     /// Time after its last message during which followers trust a leader and refuse other candidates.
-    fn leader_lease(self) -> Duration {
+    fn leader_stickiness(self) -> Duration {
         self.node_timeout() * 2 / 5
     }
 
-    /// openraft lets a follower campaign after the leader's lease (the longest election timeout) and one
+    /// openraft lets a follower campaign after `leader_stickiness` (the longest election timeout) and one
     /// election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. The new leader then waits
     /// for the old leases, so a failover takes less than two node timeouts. A node timeout has ten heartbeats.
     fn config(self) -> Config {

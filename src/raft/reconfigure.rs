@@ -173,7 +173,7 @@ impl Consensus {
         let now = self.metrics();
         let is_recent = |id: &NodeId| {
             let heartbeat = now.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(openraft::Instant::elapsed(&**heartbeat) <= self.shared.timing.leader_lease())
+            Some(openraft::Instant::elapsed(&**heartbeat) <= self.shared.timing.leader_stickiness())
         };
         voters
             .iter()

@@ -4,7 +4,7 @@
 //! Decisions that must be right need [`super::Consensus::confirm`].
 //!
 //! openraft checks its timers five times for each heartbeat. That would be most of the wake-ups of an idle node. So its
-//! tick only runs while an election may be due: none is before the leader has been silent for its lease. Otherwise the
+//! tick only runs while an election may be due: none is before the leader has been silent for `leader_stickiness`. Otherwise the
 //! task here sends the leader's heartbeats.
 
 use std::collections::BTreeSet;
@@ -67,7 +67,7 @@ pub(super) fn watch_metrics(
     let status = status.clone();
     let task = async move {
         let mut is_heard = false;
-        let mut silence = pin!(sleep(timing.leader_lease()));
+        let mut silence = pin!(sleep(timing.leader_stickiness()));
         let mut period = pin!(sleep(timing.heartbeat_pause()));
         loop {
             let latest = metrics.borrow_watched().clone();
@@ -89,7 +89,7 @@ pub(super) fn watch_metrics(
                 biased;
                 () = contact.notified() => {
                     is_heard = true;
-                    silence.set(sleep(timing.leader_lease()));
+                    silence.set(sleep(timing.leader_stickiness()));
                     // A confirmation was a heartbeat to each voter.
                     if !has_learners {
                         period.set(sleep(Duration::from_millis(timing.heartbeat_ms())));

@@ -32,7 +32,7 @@ macro_rules! errors {
             NoPermission(String),
             /// `MOVED <slot> <host>:<port>`; see [`Error::moved`].
             Moved { slot: u16, line: String },
-            /// `CLUSTERDOWN … waits for …`: the gateway has held the request in vain.
+            /// `CLUSTERDOWN … waits for …`: the gateway has given up holding the request.
             HoldEnded(String),
             /// The request was invalid. The connection is closed after the reply.
             Protocol(ProtocolError),

@@ -191,7 +191,7 @@ impl Shard {
 
     /// Reports the loss of the copies in a database that is dropped as a whole.
     pub(super) fn note_dropped(&self, db: &Db) {
-        if db.observers.follows_any() {
+        if db.observers.has_replica_slots() {
             self.copy_losses.fetch_or(1 << self.first_db, Ordering::AcqRel);
         }
     }

@@ -13,17 +13,17 @@ fn token_in(reply: Frame, start: &str) -> String {
     elements[2].text()
 }
 
-/// Takes the lease of a missing key.
+/// Takes the fill lease of a missing key.
 #[track_caller]
-fn lease(client: &mut Client, key_and_options: &str) -> String {
+fn take_fill_lease(client: &mut Client, key_and_options: &str) -> String {
     token_in(client.line(&format!("GETLEASE {key_and_options}")), r#""miss", nil"#)
 }
 
 #[test]
-fn one_caller_gets_the_lease_and_fills_once() {
+fn one_caller_gets_the_fill_lease_and_fills_once() {
     both_protocols(&[], |_, client| {
-        let token = lease(client, "k");
-        let other = lease(client, "other");
+        let token = take_fill_lease(client, "k");
+        let other = take_fill_lease(client, "other");
         client.check_all(&format!(
             r#"
             GETLEASE k                      => ["miss", nil, nil]
@@ -39,7 +39,7 @@ fn one_caller_gets_the_lease_and_fills_once() {
             SET other v LEASE {other}       => nil
             "#
         ));
-        lease(client, "other");
+        take_fill_lease(client, "other");
     });
 }
 
@@ -62,13 +62,13 @@ fn invalid_requests_are_rejected() {
         "#,
     );
     let long = format!("GETLEASE {}", "k".repeat(16_385));
-    client.check(&long, "-ERR a key with a lease can have at most 16384 bytes");
+    client.check(&long, "-ERR a key with a fill lease can have at most 16384 bytes");
     client.check("AUTH reader any", "OK");
     assert!(client.line("GETLEASE k").to_string().starts_with("-NOPERM"));
 }
 
 #[test]
-fn any_other_write_or_deletion_revokes_the_lease() {
+fn any_other_write_or_deletion_revokes_the_fill_lease() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
     for write in [
@@ -99,7 +99,7 @@ fn any_other_write_or_deletion_revokes_the_lease() {
         "SWAPDB 0 1",
     ] {
         client.check_all("FLUSHALL => OK\nSET source s => OK");
-        let token = lease(&mut client, "k");
+        let token = take_fill_lease(&mut client, "k");
         client.line(write);
         assert_eq!(client.line(&format!("SET k old LEASE {token}")).to_string(), "nil", "after {write}");
     }
@@ -109,7 +109,7 @@ fn any_other_write_or_deletion_revokes_the_lease() {
 fn a_fill_with_tags_is_refused_after_more_purges_than_the_server_remembers() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
-    let [old, untagged] = ["c", "d"].map(|key| lease(&mut client, key));
+    let [old, untagged] = ["c", "d"].map(|key| take_fill_lease(&mut client, key));
     for round in 0..260 {
         let tags: Vec<String> = (0..16).map(|number| format!("{round}:{number}")).collect();
         client.check(&format!("PURGE TAG {}", tags.join(" ")), "0");
@@ -122,7 +122,7 @@ fn a_fill_with_tags_is_refused_after_more_purges_than_the_server_remembers() {
 fn a_rule_counts_fills_waits_and_refusals() {
     let server = Server::start_with_stopped_clock(&["--prefix-rule", "k REFRESH yes"]);
     let mut client = server.connect();
-    let token = lease(&mut client, "k LEASE 600000");
+    let token = take_fill_lease(&mut client, "k LEASE 600000");
     let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 600000", "GET k"]);
     client.check_all(&format!("SET k v LEASE junk => nil\nSET k v PX 800 LEASE {token} => OK"));
     waiters[0].expect(r#"["hit", "v", nil]"#);
@@ -136,7 +136,7 @@ fn a_rule_counts_fills_waits_and_refusals() {
 }
 
 #[test]
-fn other_keys_expiry_and_reads_leave_the_lease() {
+fn other_keys_expiry_and_reads_leave_the_fill_lease() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
     client.check("SET k old PX 100 STALE 1", "OK");
@@ -163,25 +163,25 @@ fn other_keys_expiry_and_reads_leave_the_lease() {
 }
 
 #[test]
-fn the_next_caller_takes_over_at_the_end_of_a_lease() {
+fn the_next_caller_takes_over_at_the_end_of_a_fill_lease() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
-    let first = lease(&mut client, "k");
+    let first = take_fill_lease(&mut client, "k");
     client.advance_clock(4_999);
     client.check("GETLEASE k", r#"["miss", nil, nil]"#);
     client.advance_clock(1);
     client.check(&format!("SET k late LEASE {first}"), "nil");
-    lease(&mut client, "k LEASE 20");
+    take_fill_lease(&mut client, "k LEASE 20");
     let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 60000"]);
     client.advance_clock(20);
     token_in(waiters[0].reply(), r#""miss", nil"#);
 }
 
 #[test]
-fn waiters_get_the_value_or_one_after_the_other_the_lease() {
+fn waiters_get_the_value_or_one_after_the_other_the_fill_lease() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
-    let first = lease(&mut client, "k LEASE 600000");
+    let first = take_fill_lease(&mut client, "k LEASE 600000");
     let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 600000 LEASE 600000"; 4]);
     client.check(&format!("UNLEASE k {first}"), "1");
     token_in(waiters[0].reply(), r#""miss", nil"#);
@@ -198,7 +198,7 @@ fn waiters_get_the_value_or_one_after_the_other_the_lease() {
 fn a_wait_ends_without_a_token_and_never_begins_in_a_transaction() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
-    lease(&mut client, "k");
+    take_fill_lease(&mut client, "k");
     let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 20"]);
     waiters[0].send_line("PING");
     client.advance_clock(20);
@@ -217,7 +217,7 @@ fn a_wait_ends_without_a_token_and_never_begins_in_a_transaction() {
 fn one_caller_refreshes_a_filled_value_early() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
-    let token = lease(&mut client, "k");
+    let token = take_fill_lease(&mut client, "k");
     client.advance_clock(100);
     client.check(&format!("SET k old EX 10 LEASE {token}"), "OK");
     client.advance_clock(9_799);
@@ -240,17 +240,17 @@ fn a_flood_of_misses_costs_bounded_memory_for_a_while() {
     };
     let before = used_bytes(&mut client);
     let key = |number: usize| format!("{number:010000}");
-    let tokens: Vec<String> = (0..KEYS).map(|number| lease(&mut client, &key(number))).collect();
+    let tokens: Vec<String> = (0..KEYS).map(|number| take_fill_lease(&mut client, &key(number))).collect();
     let added = used_bytes(&mut client) - before;
     assert!((3 << 20..6 << 20).contains(&added), "{added} bytes");
     client.check(&format!("UNLEASE {} {}", key(0), tokens[0]), "0");
     client.check(&format!("UNLEASE {} {}", key(KEYS - 1), tokens[KEYS - 1]), "1");
     client.advance_clock(5_000);
-    wait_until("the leases are forgotten", || used_bytes(&mut client) < before + (1 << 20));
+    wait_until("the fill leases are forgotten", || used_bytes(&mut client) < before + (1 << 20));
 }
 
 #[test]
-fn a_flood_ends_no_lease_of_another_user_or_connection() {
+fn a_flood_ends_no_fill_lease_of_another_user_or_connection() {
     let server = Server::start_with_stopped_clock(&["--maxmemory", "64mb", "--guard", "yes"]);
     let mut client = server.connect();
     client.check("ACL SETUSER guest on nopass +@all ~public:*", "OK");
@@ -258,7 +258,7 @@ fn a_flood_ends_no_lease_of_another_user_or_connection() {
     {
         client.check("FLUSHALL", "OK");
         let mut tokens: Vec<String> =
-            (0..20).map(|number| lease(&mut client, &format!("price:{number}"))).collect();
+            (0..20).map(|number| take_fill_lease(&mut client, &format!("price:{number}"))).collect();
         client.check("GET page", "nil");
         let mut flooder = server.connect();
         flooder.check(&format!("AUTH {user} any"), "OK");
@@ -269,7 +269,7 @@ fn a_flood_ends_no_lease_of_another_user_or_connection() {
         client.check("SET page v", "OK");
         readers[0].expect(r#""v""#);
         if user == "guest" {
-            tokens.extend((20..40).map(|number| lease(&mut client, &format!("price:{number}"))));
+            tokens.extend((20..40).map(|number| take_fill_lease(&mut client, &format!("price:{number}"))));
         }
         for (number, token) in tokens.iter().enumerate() {
             client.check(&format!("SET price:{number} v LEASE {token}"), "OK");
@@ -285,7 +285,7 @@ fn a_flood_of_misses_in_many_databases_leaves_room_for_keys() {
     for db in 1..=4 {
         client.check(&format!("SELECT {db}"), "OK");
         for number in 0..500 {
-            lease(&mut client, &format!("{number:010000}"));
+            take_fill_lease(&mut client, &format!("{number:010000}"));
         }
     }
     client.check_all("SELECT 0 => OK\nSET other v => OK\nEXISTS page => 1");

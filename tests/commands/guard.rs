@@ -125,7 +125,7 @@ fn one_reader_refreshes_a_filled_value_early() {
 }
 
 #[test]
-fn the_early_window_is_at_most_a_quarter_of_the_ttl_and_the_expiry_opens_a_new_lease() {
+fn the_early_window_is_at_most_a_quarter_of_the_ttl_and_the_expiry_opens_a_new_fill_lease() {
     let (server, mut loader, mut other) = start(REFRESH);
     load(&mut loader, 900, "PSETEX k 2000 old");
     other.advance_clock(1_499);
@@ -179,7 +179,7 @@ fn readers_that_have_stopped_waiting_fill_too() {
 }
 
 #[test]
-fn leases_grow_with_the_cost_of_the_loads() {
+fn fill_leases_grow_with_the_cost_of_the_loads() {
     let (_server, mut loader, mut other) = start(REFRESH);
     load(&mut loader, 3_000, "SET k v EX 60");
     loader.advance_clock(60_000);

@@ -88,7 +88,7 @@ fn info(client: &mut Client, field: &str) -> u64 {
 }
 
 #[test]
-fn waiting_stops_for_a_shape_whose_waits_are_in_vain_and_stays_so() {
+fn waiting_stops_for_a_shape_whose_waits_time_out_and_stays_so() {
     let mut readers = Readers::start();
     for pattern in ["revoked:#", "%", "celery-task-meta-%", "user:#:banned"] {
         assert_eq!(readers.absent_keys_until_stop(pattern), 2, "{pattern}");
@@ -227,7 +227,7 @@ fn waits_of(client: &mut Client, prefix: &str) -> String {
 }
 
 #[test]
-fn waits_in_vain_and_stopped_shapes_are_shown_by_prefix() {
+fn wait_timeouts_and_stopped_shapes_are_shown_by_prefix() {
     let mut readers = Readers::start();
     readers.absent_keys_until_stop("revoked:%");
     assert!(readers.load("page:#", 100));
@@ -240,8 +240,8 @@ fn waits_in_vain_and_stopped_shapes_are_shown_by_prefix() {
     assert_eq!(waits_of(client, "revoked:"), r#"2 2 1000 ["revoked:*"]"#);
     assert_eq!(waits_of(client, "page:"), "1 0 0 []");
     assert_eq!(waits_of(client, ""), "3 2 1000 []");
-    assert_eq!([info(client, "fill_waits"), info(client, "vain_fill_waits")], [3, 2]);
-    let sentence = r#"Keys with "revoked:" had 2 waits in vain, of 2 in all. That took 1 s. GUARD has stopped waiting for "revoked:*"."#;
+    assert_eq!([info(client, "fill_waits"), info(client, "fill_wait_timeouts")], [3, 2]);
+    let sentence = r#"Keys with "revoked:" had 2 wait timeouts in 2 waits. That took 1 s. GUARD has stopped waiting for "revoked:*"."#;
     let mut advise = std::process::Command::new(LARDER);
     let advice = advise.args(["advise", "-p", &readers.server.port()]).output().expect("larder runs").stdout;
     assert!(String::from_utf8_lossy(&advice).contains(sentence), "{}", String::from_utf8_lossy(&advice));

@@ -106,7 +106,7 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
     let expected = format!(
         r#"[["prefix", "page:", "db", nil, "source", "rule", "hits", 2, "misses", 1, "keys", 2, "bytes", {}, "#,
         small + large
-    ) + r#""unread_evictions", 0, "fills", 0, "waits", 0, "vain_waits", 0, "vain_wait_ms", 0, "#
+    ) + r#""unread_evictions", 0, "fills", 0, "waits", 0, "wait_timeouts", 0, "timed_out_wait_ms", 0, "#
         + r#""early_refreshes", 0, "refused_fills", 0, "load_p50_ms", 4, "load_p99_ms", 256, "#
         + r#""compression_ratio", "1.00", "stopped_shapes", [], "#
         + &format!(r#""largest_keys", ["page:2", {large}, "page:1", {small}], "estimated", []]]"#);

@@ -38,12 +38,12 @@ fn copy_of(cluster: &mut Cluster, original: usize) -> usize {
     copy
 }
 
-/// Waits until a process fails, and checks that its last line has this reason and the address of its double.
+/// Waits until a process fails, and checks that its last line has this reason and the address of its duplicate.
 #[track_caller]
-fn assert_exit(cluster: &mut Cluster, node: usize, reason: &str, double: usize) {
+fn assert_exit(cluster: &mut Cluster, node: usize, reason: &str, duplicate: usize) {
     assert_eq!(cluster.wait_exit(node), Some(1), "{}", cluster.output());
     let output = fs::read_to_string(cluster.dir(node).join("output-0")).expect("its output");
-    let expected = format!("{reason} at {}:{PEER_PORT}", cluster.address(double).ip());
+    let expected = format!("{reason} at {}:{PEER_PORT}", cluster.address(duplicate).ip());
     assert!(output.lines().last().is_some_and(|line| line.contains(&expected)), "{output}");
 }
 

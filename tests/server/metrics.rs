@@ -192,8 +192,8 @@ fn the_numbers_of_a_server_appear_as_values() {
         (node_info.as_str(), 1.0),
         ("process_start_time_seconds", 1.8e9),
         ("larder_ready", 1.0),
-        ("larder_health{verdict=\"ok\"}", 1.0),
-        ("larder_health{verdict=\"degraded\"}", 0.0),
+        ("larder_health{status=\"ok\"}", 1.0),
+        ("larder_health{status=\"degraded\"}", 0.0),
         ("larder_keyspace_hits_total", 2.0),
         ("larder_keyspace_misses_total", 1.0),
         ("larder_network_received_bytes_total", 5e9),
@@ -241,7 +241,7 @@ fn the_numbers_of_a_cluster_node_appear_as_values() {
     let table = &hub.cluster.router.view().table;
     let page = page_of(&hub);
     let expected = [
-        ("larder_health{verdict=\"ok\"}", 0.0),
+        ("larder_health{status=\"ok\"}", 0.0),
         ("larder_health_survivable_failures", hub.health().survivable_failures as f64),
         ("larder_cluster_link_broken{from=\"cache-1\",to=\"cache-3\"}", 1.0),
         ("larder_cluster_node_down{node=\"cache-2\"}", 1.0),

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use larder::cluster::health::Verdict;
+use larder::cluster::health::HealthStatus;
 
 use crate::support::client::Client;
 use crate::support::http;
@@ -46,7 +46,7 @@ fn the_overview_shows_the_keys_and_the_traffic() {
         let is_hot = seen.hot_keys.first().is_some_and(|hot| hot.key == "user:7:name");
         seen.total.hits > 0.0 && is_hot && !seen.clients.is_empty()
     });
-    assert_eq!((seen.health, seen.is_cluster, seen.source.as_str()), (Verdict::Ok, false, "pantry"));
+    assert_eq!((seen.health, seen.is_cluster, seen.source.as_str()), (HealthStatus::Ok, false, "pantry"));
     assert_eq!((seen.total.keys, seen.total.limit_bytes, seen.nodes.len()), (101, 64 << 20, 1));
     assert_eq!(seen.clients[0].name, "shop");
     assert_eq!(seen.largest_keys[0].key, "blob:big");

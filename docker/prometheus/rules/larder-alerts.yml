@@ -38,13 +38,13 @@ groups:
       - alert: LarderHealthDown
         # A node that is starting or cut off says "down" while the others serve; LarderNotReady reports that.
         expr: >-
-          min by (job) (larder_health{verdict="down"}) == 1
+          min by (job) (larder_health{status="down"}) == 1
           unless on (job) ALERTS{alertname="LarderLinkBroken", alertstate="firing"}
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: The verdict of all nodes is "down", so commands on some or all keys fail.
+          summary: All nodes report the health status "down", so commands on some or all keys fail.
           description: >-
             Run `larder status` at any node of {{ $labels.job }} for the reason and the next step. Usually most voters
             are down, and must be started again. Nodes that are down:
@@ -128,18 +128,18 @@ groups:
 
       - alert: LarderHealthDegraded
         expr: >-
-          max by (job) (larder_health{verdict="degraded"}) == 1
+          max by (job) (larder_health{status="degraded"}) == 1
           unless on (job) ALERTS{alertname=~"LarderMemoryAboveLimit|LarderFlashFailing|LarderMigrationStuck", alertstate="firing"}
           unless on (job) job:larder_failure:firing
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: 'The verdict is "degraded": slots lack replicas, a snapshot has failed, or a node is full.'
+          summary: 'The health status is "degraded": slots lack replicas, a snapshot has failed, or a node is full.'
           description: >-
             All keys are served. `larder status` gives the reason and the next step; run it at one of the nodes with
-            this verdict:
-            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) larder_health{verdict="degraded"} == 1`
+            this health status:
+            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) larder_health{status="degraded"} == 1`
             $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.
 
       - alert: LarderMigrationStuck

@@ -38,8 +38,8 @@ pub struct RuleStats {
     /// Waits for a fill that have ended.
     waits: SharedCount,
     /// Waits that have ended without a fill, and the sum of their lengths.
-    vain_waits: SharedCount,
-    vain_wait_ms: AtomicU64,
+    wait_timeouts: SharedCount,
+    timed_out_wait_ms: AtomicU64,
     /// Reads that were chosen to reload a key before its TTL has ended.
     pub early_refreshes: SharedCount,
     /// Writes with a fill lease that was no longer valid.
@@ -77,12 +77,12 @@ impl RuleStats {
         self.reads.iter().map(|reads| reads.misses.load(Ordering::Relaxed)).sum()
     }
 
-    /// Counts a wait for a fill that has ended. `vain_ms` is its length if it has ended without one.
-    pub fn record_wait(&self, vain_ms: Option<u64>) {
+    /// Counts a wait for a fill that has ended. `timed_out_ms` is its length if it has ended without one.
+    pub fn record_wait(&self, timed_out_ms: Option<u64>) {
         self.waits.increment();
-        if let Some(vain_ms) = vain_ms {
-            self.vain_waits.increment();
-            self.vain_wait_ms.fetch_add(vain_ms, Ordering::Relaxed);
+        if let Some(timed_out_ms) = timed_out_ms {
+            self.wait_timeouts.increment();
+            self.timed_out_wait_ms.fetch_add(timed_out_ms, Ordering::Relaxed);
         }
     }
 
@@ -105,8 +105,8 @@ impl RuleStats {
             misses: self.misses(),
             fills: self.fills.get(),
             waits: self.waits.get(),
-            vain_waits: self.vain_waits.get(),
-            vain_wait_ms: self.vain_wait_ms.load(Ordering::Relaxed),
+            wait_timeouts: self.wait_timeouts.get(),
+            timed_out_wait_ms: self.timed_out_wait_ms.load(Ordering::Relaxed),
             early_refreshes: self.early_refreshes.get(),
             refused_fills: self.refused_fills.get(),
             unread_evictions: self.unread_evictions.get(),

@@ -42,8 +42,8 @@ const JSON_NUMBERS: [(&str, &str); 9] = [
 /// Runs the subcommand at any port of a node. The error is one line for the user.
 pub(crate) fn run(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
     let status = Status::query(target)?;
-    let verdict = status.overview.as_ref().map_or_else(|| status.health.report.clone(), HealthReport::of);
-    Ok(verdict.output(if json { format!("{}\n", status.json(&verdict)) } else { status.text() }))
+    let report = status.overview.as_ref().map_or_else(|| status.health.report.clone(), HealthReport::of);
+    Ok(report.output(if json { format!("{}\n", status.json(&report)) } else { status.text() }))
 }
 
 struct Status {
@@ -166,8 +166,8 @@ impl Status {
     }
 
     /// The object of `larder status --json`, with the fields of the parts that are there.
-    fn json(&self, verdict: &HealthReport) -> Value {
-        let mut object = verdict.json();
+    fn json(&self, report: &HealthReport) -> Value {
+        let mut object = report.json();
         if let Some(info) = &self.info {
             for (name, field) in JSON_TEXTS {
                 object[name] = json!(info.text(field));

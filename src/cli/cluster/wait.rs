@@ -8,14 +8,14 @@ use crate::cluster::nodes::{self, NodeEntry};
 use crate::health::HealthInfo;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
-use larder_cluster::health::{Health, Verdict};
+use larder_cluster::health::{Health, HealthStatus};
 
 /// The answers of the nodes in one round.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     /// The answer of the contacted node.
     own: ClusterInfo,
-    /// The verdict of the contacted node.
+    /// The health status of the contacted node.
     health: Health,
     /// Each node that is not absent, with its answer.
     present: Vec<(NodeEntry, anyhow::Result<ClusterInfo>)>,
@@ -41,7 +41,7 @@ impl Round {
     }
 
     /// The first reason why fewer than `size` nodes serve, why the forecast of one of them has unfinished work, or
-    /// why the verdict is not `ok` although all nodes are present.
+    /// why the health status is not `ok` although all nodes are present.
     pub(crate) fn first_problem(&self, size: usize) -> Option<String> {
         let own = &self.own;
         if own.text("cluster_state") != "ok" {
@@ -72,8 +72,8 @@ impl Round {
         if !unfinished_work.is_empty() {
             return Some(unfinished_work.to_owned());
         }
-        // A script may ask for the status next. With an absent node, the verdict stays degraded until it is replaced.
-        (self.health.verdict != Verdict::Ok && !self.has_absent_nodes).then(|| self.health.reason.clone())
+        // A script may ask for the status next. With an absent node, the health status stays degraded until it is replaced.
+        (self.health.status != HealthStatus::Ok && !self.has_absent_nodes).then(|| self.health.reason.clone())
     }
 }
 
@@ -81,7 +81,7 @@ impl Round {
 mod tests {
     use anyhow::anyhow;
 
-    use super::{ClusterInfo, Health, NodeEntry, Round, Verdict};
+    use super::{ClusterInfo, Health, HealthStatus, NodeEntry, Round};
     use larder_client::connection::fields_of;
 
     #[test]
@@ -90,12 +90,12 @@ mod tests {
         let good = "cluster_state:ok\r\ncluster_table_version:4\r\ncluster_unfinished_work:\r\n";
         let mut round = Round {
             own: info(good),
-            health: Health::new(Verdict::Degraded, "one is not heard", ""),
+            health: Health::new(HealthStatus::Degraded, "one is not heard", ""),
             present: vec![(NodeEntry::default(), Ok(info(good)))],
             has_absent_nodes: false,
         };
         assert_eq!(round.first_problem(1).as_deref(), Some("one is not heard"));
-        round.health.verdict = Verdict::Ok;
+        round.health.status = HealthStatus::Ok;
         assert_eq!(round.first_problem(1), None);
         assert!(round.first_problem(2).is_some_and(|why| why.contains("1 of 2 nodes")));
         round.present.push((NodeEntry::default(), Err(anyhow!("gone"))));
@@ -105,7 +105,7 @@ mod tests {
         round.present[1].1 = Ok(info(good));
         assert_eq!(round.first_problem(2), None);
         round.has_absent_nodes = true;
-        round.health.verdict = Verdict::Degraded;
+        round.health.status = HealthStatus::Degraded;
         assert_eq!(round.first_problem(2), None);
         assert!(round.first_problem(3).is_some_and(|why| why.contains("2 of 3 nodes")));
         round.present[1].1 = Ok(info(&format!("{good}cluster_unfinished_work:7 slots are misplaced\r\n")));

@@ -1,4 +1,4 @@
-//! `larder status`: the verdict of an overview, its failed checks and its nodes, as plain text.
+//! `larder status`: the health status of an overview, its failed checks and its nodes, as plain text.
 //!
 //! `larder top` and `larder cluster status` show the same parts.
 
@@ -24,7 +24,7 @@ pub(crate) fn summary(overview: &Overview) -> String {
     format!("{}\n{}", findings(overview), node_table(overview).text())
 }
 
-/// The verdict, the effect of compression, the flash tier, the state of a rollout, and the failed checks.
+/// The health status, the effect of compression, the flash tier, the state of a rollout, and the failed checks.
 pub(crate) fn findings(overview: &Overview) -> String {
     let mut text = HealthReport::of(overview).text(overview.at_ms);
     if let Some(holding) = holding(overview) {
@@ -78,7 +78,7 @@ fn plain_size(load: &Load, compression: CompressionEffect) -> Option<String> {
 /// Whether the next node may stop; `None` for a single server.
 pub(crate) fn rollout(overview: &Overview) -> Option<String> {
     overview.is_cluster.then(|| match &overview.stop_obstacle {
-        // The verdict has said it already.
+        // The health status has said it already.
         Some(obstacle) if *obstacle == overview.reason => "stop no node now".to_owned(),
         Some(obstacle) => format!("stop no node now: {obstacle}"),
         None => "the next node may stop".to_owned(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::first_placement;
 use crate::generation::Generation;
-use crate::health::{Observations, Verdict, assess};
+use crate::health::{HealthStatus, Observations, assess};
 use crate::id::NodeId;
 use crate::rebalance;
 use crate::slot_table::examples::{
@@ -168,7 +168,7 @@ fn a_database_without_a_copy_waits_for_its_owner_and_then_starts_empty() {
         missing_lease: None,
     };
     let health = assess(&seen);
-    assert_eq!(health.verdict, Verdict::Down);
+    assert_eq!(health.status, HealthStatus::Down);
     assert!(health.reason.starts_with("database 1 is not served, because node-3"), "{}", health.reason);
     let end = end_of_wait(&table, 3);
     commit(&mut table, &end);

@@ -166,7 +166,9 @@ fn flush_all_slots(cx: &mut Cx<'_>, number: usize, removed: &mut usize) -> Vec<B
     let mut detached = Vec::new();
     for shard in cx.hub.keyspace.map_of(number).database_shards() {
         cx.data.with_shard(shard, |shard| match shard.existing_db_mut(number) {
-            Some(db) if db.observers().follows_any() && *removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
+            Some(db)
+                if db.observers().has_replica_slots() && *removed + db.entries() <= FLUSHED_IN_PLACE_MAX =>
+            {
                 *removed += db.flush_visible_slots();
             }
             _ => detached.extend(shard.take_db(number)),

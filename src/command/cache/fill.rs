@@ -9,10 +9,10 @@ use larder_hub::cache::key_shapes::{KeyAt, WAIT_MAX_MS};
 use larder_resp::args::Args;
 use larder_store::db::Db;
 use larder_store::key::Key;
-use larder_store::observe::fill_leases::{Evidence, FillLease, Grant, LeaseTerms, Period};
+use larder_store::observe::fill_leases::{Evidence, FillLease, FillLeaseTerms, Grant, Period};
 
-/// Shortest lease without a token.
-const LEASE_MIN_MS: u64 = 1_000;
+/// Shortest fill lease without a token.
+const FILL_LEASE_MIN_MS: u64 = 1_000;
 /// Longest load that GUARD recognises. A key that is written later after its first miss was polled, not loaded.
 const COST_MAX_MS: u64 = 10_000;
 /// The early refresh begins this many times the cost before the end of the TTL.
@@ -22,13 +22,13 @@ const TTL_WINDOWS_MIN: u64 = 4;
 /// Hexadecimal digits of a token.
 pub(super) const TOKEN_DIGITS: usize = 16;
 
-/// The length of a lease without a token, for loads that are known to take `cost_ms`.
-pub(super) fn lease_ms(cost_ms: u64) -> u64 {
-    (2 * cost_ms).clamp(LEASE_MIN_MS, COST_MAX_MS)
+/// The length of a fill lease without a token, for loads that are known to take `cost_ms`.
+pub(super) fn fill_lease_ms(cost_ms: u64) -> u64 {
+    (2 * cost_ms).clamp(FILL_LEASE_MIN_MS, COST_MAX_MS)
 }
 
-/// Gives this client the lease of a key, for whose fill readers under GUARD wait `wait_ms`. `None` if the key is too long.
-pub(super) fn open_lease<'c>(
+/// Gives this client the fill lease of a key, for whose fill readers under GUARD wait `wait_ms`. `None` if the key is too long.
+pub(super) fn open_fill_lease<'c>(
     cx: &'c mut Cx<'_>,
     key: &Key<'_>,
     grant: Grant,
@@ -36,19 +36,24 @@ pub(super) fn open_lease<'c>(
     wait_ms: u64,
 ) -> Option<&'c mut FillLease> {
     let period = Period { start_ms: cx.now_ms, length_ms };
-    let terms =
-        LeaseTerms { grant, holder: cx.session.connection_id(), user: cx.session.user_id(), period, wait_ms };
+    let terms = FillLeaseTerms {
+        grant,
+        holder: cx.session.connection_id(),
+        user: cx.session.user_id(),
+        period,
+        wait_ms,
+    };
     let bytes_max = cx.hub.keyspace.fill_leases_bytes_max();
     cx.data.db(key).fill_leases().open(key.bytes, terms, bytes_max)
 }
 
-/// Returns the lease of a key if it is open and has this token.
-pub(super) fn lease_of_token(db: &Db, key: &Key<'_>, token: &[u8], now_ms: u64) -> Option<FillLease> {
+/// Returns the fill lease of a key if it is open and has this token.
+pub(super) fn fill_lease_of_token(db: &Db, key: &Key<'_>, token: &[u8], now_ms: u64) -> Option<FillLease> {
     let digits = str::from_utf8(token).ok().filter(|digits| digits.len() == TOKEN_DIGITS)?;
     let grant = Grant::Token(u64::from_str_radix(digits, 16).ok()?);
     db.observers()
         .fill_lease(key.bytes)
-        .filter(|lease| lease.terms.grant == grant && lease.is_open(now_ms))
+        .filter(|fill_lease| fill_lease.terms.grant == grant && fill_lease.is_open(now_ms))
         .copied()
 }
 
@@ -70,10 +75,13 @@ impl Fill {
         tags: Option<Args<'_>>,
     ) -> Option<Self> {
         let db = cx.data.db(key);
-        if let Some(lease) = lease_of_token(db, key, token, cx.now_ms) {
-            if !tags.into_iter().flat_map(Args::iter).any(|tag| db.fill_leases().is_purged_since(&lease, tag))
+        if let Some(fill_lease) = fill_lease_of_token(db, key, token, cx.now_ms) {
+            if !tags
+                .into_iter()
+                .flat_map(Args::iter)
+                .any(|tag| db.fill_leases().is_purged_since(&fill_lease, tag))
             {
-                let cost_ms = cx.now_ms.saturating_sub(lease.terms.period.start_ms);
+                let cost_ms = cx.now_ms.saturating_sub(fill_lease.terms.period.start_ms);
                 return Some(Self { cost_ms, has_token: true });
             }
             // The next caller can load the key at once.
@@ -90,23 +98,23 @@ impl Fill {
     #[inline]
     pub(crate) fn without_token(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
         cx.data.rules?;
-        Self::of_last_lease(cx, key, is_plain)
+        Self::of_last_fill_lease(cx, key, is_plain)
     }
 
     #[inline(never)]
-    fn of_last_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
-        let lease = *cx.data.db(key).observers().fill_lease(key.bytes)?;
+    fn of_last_fill_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
+        let fill_lease = *cx.data.db(key).observers().fill_lease(key.bytes)?;
         let rule = cx.data.rule(key.bytes).filter(|rule| rule.options.guard)?;
         let now_ms = cx.now_ms;
-        let costs_ms =
-            [lease.loading_since_ms, lease.terms.period.start_ms].map(|ms| now_ms.saturating_sub(ms));
+        let costs_ms = [fill_lease.loading_since_ms, fill_lease.terms.period.start_ms]
+            .map(|ms| now_ms.saturating_sub(ms));
         let cost_ms = costs_ms.into_iter().find(|&cost_ms| cost_ms <= COST_MAX_MS)?;
-        let is_in_time = lease.accepts_plain_fill(now_ms);
-        // A write after the lease teaches the rule that its leases are too short.
-        if lease.is_unfilled_miss() || is_in_time && lease.is_open(now_ms) {
+        let is_in_time = fill_lease.accepts_plain_fill(now_ms);
+        // A write after the fill lease teaches the rule that its fill leases are too short.
+        if fill_lease.is_unfilled_miss() || is_in_time && fill_lease.is_open(now_ms) {
             count_fill(rule, cost_ms);
         }
-        learn_from_write(cx, key, &lease, cost_ms);
+        learn_from_write(cx, key, &fill_lease, cost_ms);
         let is_marked = rule.options.refresh && is_plain && is_in_time && !cx.data.keeps_locks;
         is_marked.then_some(Self { cost_ms, has_token: false })
     }
@@ -126,8 +134,8 @@ impl Fill {
             if let Some(rule) = cx.data.rule(key.bytes) {
                 count_fill(rule, self.cost_ms);
             }
-        } else if let Some(lease) = cx.data.db(key).fill_leases().get_mut(key.bytes) {
-            lease.record_plain_fill();
+        } else if let Some(fill_lease) = cx.data.db(key).fill_leases().get_mut(key.bytes) {
+            fill_lease.record_plain_fill();
         }
     }
 }
@@ -141,24 +149,24 @@ fn count_fill(rule: &Rule, cost_ms: u64) {
 ///
 /// Two readers and one write do not show that waiting would have paid: in Celery, the second reader is the one that
 /// writes. Only a second write, from another connection, is a load that waiting would have saved.
-fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, cost_ms: u64) {
+fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, fill_lease: &FillLease, cost_ms: u64) {
     let writer = cx.session.connection_id();
-    if lease.is_unfilled_miss() {
-        let is_contended = lease.waiters > 0 || lease.evidence != Evidence::None;
+    if fill_lease.is_unfilled_miss() {
+        let is_contended = fill_lease.waiters > 0 || fill_lease.evidence != Evidence::None;
         cx.hub.key_shapes.record_fill(cx.key_at(key), cost_ms, is_contended);
     }
-    let evidence = match lease.evidence {
-        Evidence::SecondMiss if lease.is_unfilled_miss() && cost_ms < WAIT_MAX_MS => {
+    let evidence = match fill_lease.evidence {
+        Evidence::SecondMiss if fill_lease.is_unfilled_miss() && cost_ms < WAIT_MAX_MS => {
             Evidence::FilledBy(writer)
         }
-        Evidence::FilledBy(first) if first != writer && lease.last_load.lasts(cx.now_ms) => {
+        Evidence::FilledBy(first) if first != writer && fill_lease.last_load.lasts(cx.now_ms) => {
             cx.hub.key_shapes.record_needless_load(cx.key_at(key));
             Evidence::Used
         }
         _ => return,
     };
-    if let Some(lease) = cx.data.db(key).fill_leases().get_mut(key.bytes) {
-        lease.evidence = evidence;
+    if let Some(fill_lease) = cx.data.db(key).fill_leases().get_mut(key.bytes) {
+        fill_lease.evidence = evidence;
     }
 }
 
@@ -182,12 +190,12 @@ impl<'a> Cx<'a> {
         KeyAt { db: self.data.db, key: key.bytes, now_ms: self.now_ms }
     }
 
-    /// Counts a wait for a fill that has ended. `vain_ms` is its length if it has ended without one.
-    pub(super) fn count_wait(&self, rule: Option<&Rule>, vain_ms: Option<u64>) {
+    /// Counts a wait for a fill that has ended. `timed_out_ms` is its length if it has ended without one.
+    pub(super) fn count_wait(&self, rule: Option<&Rule>, timed_out_ms: Option<u64>) {
         self.worker.stats.fill_waits.add(1);
-        self.worker.stats.vain_fill_waits.add(vain_ms.is_some().into());
+        self.worker.stats.fill_wait_timeouts.add(timed_out_ms.is_some().into());
         if let Some(rule) = rule {
-            rule.stats.record_wait(vain_ms);
+            rule.stats.record_wait(timed_out_ms);
         }
     }
 }

@@ -4,11 +4,11 @@
 //! Invariant: GUARD only delays a read, for a bounded time. The reply is that of a request which arrives at the end of
 //! the wait. Only the option REFRESH changes replies; see [`refresh`](super::refresh).
 //!
-//! A miss opens a lease, and later readers wait for its fill, for as long as the [shape](larder_hub::cache::key_shapes) of the
-//! key allows. Scripts, transactions and replicas never wait. A read counts as a hit or a miss when it arrives, and not
+//! A miss opens a fill lease, and later readers wait for its fill, for as long as the [shape](larder_hub::cache::key_shapes)
+//! of the key allows. Scripts, transactions and replicas never wait. A read counts as a hit or a miss when it arrives, and not
 //! again when it is repeated.
 
-use crate::cache::fill::{lease_ms, open_lease};
+use crate::cache::fill::{fill_lease_ms, open_fill_lease};
 use crate::cache::refresh::refreshes_early;
 use crate::core::context::Cx;
 use crate::core::pending_wait::FillWait;
@@ -23,8 +23,8 @@ use larder_store::db::Found;
 use larder_store::key::Key;
 use larder_store::observe::fill_leases::{Evidence, Grant, Period};
 
-/// Share of a rule's loads, in percent, by which the length of its leases is chosen. A key that is written long after a
-/// miss, such as a session, must not lengthen all leases.
+/// Share of a rule's loads, in percent, by which the length of its fill leases is chosen. A key that is written long after a
+/// miss, such as a session, must not lengthen all fill leases.
 const COVERED_LOADS_PERCENT: u64 = 90;
 
 /// The result of a read under GUARD.
@@ -54,7 +54,7 @@ pub(crate) fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Finds the string of a key. At a miss, the client waits for the fill or gets the lease.
+/// Finds the string of a key. At a miss, the client waits for the fill or gets the fill lease.
 ///
 /// # Errors
 /// `WRONGTYPE`.
@@ -92,7 +92,7 @@ pub(crate) fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedR
 
 /// Runs MGET on a server with rules.
 ///
-/// A client that waits takes no leases, because others would wait for loads that have not begun. That holds only within a
+/// A client that waits takes no fill leases, because others would wait for loads that have not begun. That holds only within a
 /// slot of a cluster, because the gateway sends one request for each.
 ///
 /// # Errors
@@ -141,9 +141,9 @@ fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> 
     if outcome != FillOutcome::Unawaited && !wait::has_waited(cx) {
         for name in awaited {
             let key = cx.data.key(name);
-            if let Some(lease) = cx.data.db(&key).fill_leases().get_mut(name) {
-                lease.waiters += 1;
-                lease.arrivals_ms += cx.now_ms.saturating_sub(lease.terms.period.start_ms);
+            if let Some(fill_lease) = cx.data.db(&key).fill_leases().get_mut(name) {
+                fill_lease.waiters += 1;
+                fill_lease.arrivals_ms += cx.now_ms.saturating_sub(fill_lease.terms.period.start_ms);
             }
         }
     }
@@ -154,7 +154,8 @@ fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> 
 fn wait_period(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<Period> {
     cx.guarding_rule(key)?;
     let db = cx.data.read_db(key);
-    let terms = db.observers().fill_lease(key.bytes).filter(|lease| lease.is_open(cx.now_ms))?.terms;
+    let terms =
+        db.observers().fill_lease(key.bytes).filter(|fill_lease| fill_lease.is_open(cx.now_ms))?.terms;
     let wait = Period { length_ms: terms.wait_ms, ..terms.period };
     let is_awaited = wait.lasts(cx.now_ms)
         && terms.holder != cx.session.connection_id()
@@ -186,24 +187,26 @@ fn record_wait(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule, is_filled: bool) {
         return;
     }
     let reader = cx.session.connection_id();
-    let lease = cx.data.db(key).fill_leases().get_mut(key.bytes);
+    let fill_lease = cx.data.db(key).fill_leases().get_mut(key.bytes);
     // MGET also has keys for which it has not waited, and a gateway reads all of them once more at the end.
-    let lease = lease.filter(|lease| lease.ended_waiters < lease.waiters && lease.terms.holder != reader);
-    let Some(lease) = lease else { return };
-    lease.ended_waiters += 1;
-    let is_evidence = lease.terms.grant == Grant::Miss
-        && (is_filled || lease.is_unfilled_miss())
-        && std::mem::replace(&mut lease.evidence, Evidence::Used) != Evidence::Used;
+    let fill_lease = fill_lease.filter(|fill_lease| {
+        fill_lease.ended_waiters < fill_lease.waiters && fill_lease.terms.holder != reader
+    });
+    let Some(fill_lease) = fill_lease else { return };
+    fill_lease.ended_waiters += 1;
+    let is_evidence = fill_lease.terms.grant == Grant::Miss
+        && (is_filled || fill_lease.is_unfilled_miss())
+        && std::mem::replace(&mut fill_lease.evidence, Evidence::Used) != Evidence::Used;
     // A gateway does not tell when its client began to wait. With the mean of all waiters, the sum is right.
-    let ended_ms = cx.now_ms.saturating_sub(lease.terms.period.start_ms).min(lease.terms.wait_ms);
-    let waited_ms = ended_ms.saturating_sub(lease.arrivals_ms / lease.waiters);
-    let vain_ms = (!is_filled).then_some(waited_ms);
-    cx.hub.key_shapes.record_wait(cx.key_at(key), EndedWait { vain_ms, is_evidence });
-    cx.count_wait(Some(rule), vain_ms);
+    let ended_ms = cx.now_ms.saturating_sub(fill_lease.terms.period.start_ms).min(fill_lease.terms.wait_ms);
+    let waited_ms = ended_ms.saturating_sub(fill_lease.arrivals_ms / fill_lease.waiters);
+    let timed_out_ms = (!is_filled).then_some(waited_ms);
+    cx.hub.key_shapes.record_wait(cx.key_at(key), EndedWait { timed_out_ms, is_evidence });
+    cx.count_wait(Some(rule), timed_out_ms);
     cx.worker.stats.saved_loads.add(is_filled.into());
 }
 
-/// Records that this client loads a missing key. It gets the lease, unless another one has it.
+/// Records that this client loads a missing key. It gets the fill lease, unless another one has it.
 #[inline(never)]
 fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule) {
     let now_ms = cx.now_ms;
@@ -231,7 +234,7 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule) {
     // One key that is read often and never filled must not count against its shape again and again.
     let wait_ms = if unfilled_since_ms.is_some() { 0 } else { cx.hub.key_shapes.record_miss(cx.key_at(key)) };
     let cost_ms = cost_percentile_ms(&rule.stats.costs(), COVERED_LOADS_PERCENT).unwrap_or(0);
-    if let Some(lease) = open_lease(cx, key, Grant::Miss, lease_ms(cost_ms), wait_ms) {
-        lease.loading_since_ms = unfilled_since_ms.unwrap_or(now_ms);
+    if let Some(fill_lease) = open_fill_lease(cx, key, Grant::Miss, fill_lease_ms(cost_ms), wait_ms) {
+        fill_lease.loading_since_ms = unfilled_since_ms.unwrap_or(now_ms);
     }
 }

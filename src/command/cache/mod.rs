@@ -1,6 +1,6 @@
 //! The commands that Redis lacks, for the needs of a cache. `docs/reference/cache-commands.md` is their reference.
 //!
-//! - `lease`: GETLEASE and UNLEASE, which choose the client that loads a key.
+//! - `getlease`: GETLEASE and UNLEASE, which choose the client that loads a key.
 //! - `guard`: the reads under GUARD, which do that for unchanged clients.
 //! - `fill`: opens a fill lease, and ends it at writes and deletions.
 //! - `refresh`: the early refresh of a value, for GETLEASE and under REFRESH.
@@ -13,9 +13,9 @@
 //! - `rule_sources`: keeps the rules of PREFIX SET in `dir` and in the slot table.
 
 pub(crate) mod fill;
+pub(crate) mod getlease;
 pub(crate) mod guard;
 pub(crate) mod hotkeys;
-pub(crate) mod lease;
 pub(crate) mod prefix;
 mod prefix_stats;
 pub(crate) mod purge;

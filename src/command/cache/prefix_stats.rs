@@ -20,7 +20,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 
-/// Rows for the most used prefixes without a rule, and for those with the longest waits in vain.
+/// Rows for the most used prefixes without a rule, and for those with the most time lost in wait timeouts.
 const SAMPLED_ROWS_MAX: usize = 32;
 const WAITING_ROWS_MAX: usize = 32;
 /// Largest keys in a row.
@@ -75,8 +75,8 @@ impl Report<'_> {
         }
         let row = &mut self.rows[self.sampled_rows[&scope]];
         row.counts.waits = waits.counts.waits;
-        row.counts.vain_waits = waits.counts.vain_waits;
-        row.counts.vain_wait_ms = waits.counts.vain_wait_ms;
+        row.counts.wait_timeouts = waits.counts.wait_timeouts;
+        row.counts.timed_out_wait_ms = waits.counts.timed_out_wait_ms;
         row.stopped_shapes = waits.stopped_shapes;
     }
 
@@ -173,8 +173,8 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         ("unread_evictions", of_rule(counts.unread_evictions)),
         ("fills", of_rule(counts.fills)),
         ("waits", Some(counts.waits)),
-        ("vain_waits", Some(counts.vain_waits)),
-        ("vain_wait_ms", Some(counts.vain_wait_ms)),
+        ("wait_timeouts", Some(counts.wait_timeouts)),
+        ("timed_out_wait_ms", Some(counts.timed_out_wait_ms)),
         ("early_refreshes", of_rule(counts.early_refreshes)),
         ("refused_fills", of_rule(counts.refused_fills)),
         ("load_p50_ms", cost_percentile_ms(&counts.costs, 50)),

@@ -3,7 +3,7 @@
 //! GETLEASE gives that client a token. A plain read can only get null, which ends the key early for that client. So it
 //! happens only under the option REFRESH, with which the operator has declared the keys to be copies.
 
-use crate::cache::fill::{WINDOW_COSTS, lease_ms, open_lease};
+use crate::cache::fill::{WINDOW_COSTS, fill_lease_ms, open_fill_lease};
 use crate::core::context::Cx;
 use larder_store::db::{Db, Found};
 use larder_store::key::Key;
@@ -29,11 +29,11 @@ pub(super) fn refreshes_early(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> b
 fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
     let Some(rule) = cx.guarding_rule(key).filter(|rule| rule.options.refresh) else { return false };
     let db = cx.data.db(key);
-    if db.observers().fill_lease(key.bytes).is_some_and(|lease| lease.is_open(cx.now_ms)) {
+    if db.observers().fill_lease(key.bytes).is_some_and(|fill_lease| fill_lease.is_open(cx.now_ms)) {
         return false;
     }
     let cost_ms = u64::from(db.attributes(found).cost_ms());
-    open_lease(cx, key, Grant::EarlyRefresh, lease_ms(cost_ms), 0);
+    open_fill_lease(cx, key, Grant::EarlyRefresh, fill_lease_ms(cost_ms), 0);
     rule.stats.early_refreshes.increment();
     true
 }
@@ -44,10 +44,7 @@ fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
 pub(crate) fn hides(cx: &mut Cx<'_>, key: &Key<'_>) -> bool {
     cx.data.rules.is_some()
         && cx.guarding_rule(key).is_some_and(|rule| rule.options.refresh)
-        && cx
-            .data
-            .db(key)
-            .observers()
-            .fill_lease(key.bytes)
-            .is_some_and(|lease| lease.terms.grant == Grant::EarlyRefresh && lease.is_open(cx.now_ms))
+        && cx.data.db(key).observers().fill_lease(key.bytes).is_some_and(|fill_lease| {
+            fill_lease.terms.grant == Grant::EarlyRefresh && fill_lease.is_open(cx.now_ms)
+        })
 }

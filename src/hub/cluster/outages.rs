@@ -1,4 +1,4 @@
-//! The nodes for which a request of the gateway has just waited in vain.
+//! The nodes for which a request of the gateway has just timed out.
 
 use std::collections::HashMap;
 

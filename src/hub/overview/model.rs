@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::events::Event;
-use larder_cluster::health::Verdict;
+use larder_cluster::health::HealthStatus;
 
 /// Everything that a viewer shows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub struct Overview {
     pub source: String,
     pub is_cluster: bool,
     /// `ok`, `degraded` or `down`.
-    pub health: Verdict,
+    pub health: HealthStatus,
     /// One line without a final period. Commands in it and in `next_step` stand in backticks.
     pub reason: String,
     /// Empty if there is nothing to do.
@@ -55,7 +55,7 @@ pub struct Overview {
     pub hot_keys: Vec<HotKey>,
     /// The largest first.
     pub prefixes: Vec<PrefixRow>,
-    /// The longest waits in vain first.
+    /// Those with the most time lost in wait timeouts come first.
     #[serde(default)]
     pub waits: Vec<WaitRow>,
     /// The largest first, from a sample.
@@ -271,8 +271,8 @@ pub struct WaitRow {
     pub db: usize,
     pub waits: u64,
     /// The waits that have ended without a fill, and the sum of their lengths.
-    pub vain_waits: u64,
-    pub vain_wait_ms: u64,
+    pub wait_timeouts: u64,
+    pub timed_out_wait_ms: u64,
     /// Some shapes of keys, such as `revoked:*`, for which a node has stopped waiting.
     pub stopped_shapes: Vec<String>,
 }
@@ -332,7 +332,7 @@ pub struct Advice {
     /// Whether a node still estimates the gain of compression, so that a later overview will have more sentences.
     #[serde(default)]
     pub is_incomplete: bool,
-    /// Sentences on the prefixes for which GUARD has waited in vain, or has stopped waiting.
+    /// Sentences on the prefixes for which GUARD has had wait timeouts, or has stopped waiting.
     #[serde(default)]
     pub waits: Vec<String>,
     pub rules: Vec<SuggestedRule>,

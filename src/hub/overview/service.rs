@@ -24,7 +24,7 @@ use larder_cluster::slot_table::TableVersion;
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
 /// Time for which a result is reused. It is less than a second, so a viewer that asks each second always gets a new one.
 const FRESH_NS: u64 = 900_000_000;
-/// Time for which an overview is reused although the text of the verdict has changed, or its collection has taken long.
+/// Time for which an overview is reused although the text of the health status has changed, or its collection has taken long.
 const FRESH_MIN_NS: u64 = 100_000_000;
 
 /// The steps; see the module.
@@ -44,7 +44,7 @@ pub struct TimedReport {
     pub report: Arc<Report>,
     /// Time of the monotonic clock at which it was begun.
     pub begun_ns: u64,
-    /// The node's verdict at that time. A report must not contradict a later one.
+    /// The node's health status at that time. A report must not contradict a later one.
     pub health: Health,
 }
 
@@ -92,7 +92,7 @@ impl RenderedOverview {
         let now_ns = hub.clock.mono_ns();
         let state = hub.cluster_state();
         // However young it is, it must not tell a rollout to stop the next node after one has stopped.
-        if self.state.table != state.table || self.state.health.verdict != state.health.verdict {
+        if self.state.table != state.table || self.state.health.status != state.health.status {
             return false;
         }
         now_ns < self.ended_ns + FRESH_MIN_NS || now_ns < self.begun_ns + FRESH_NS && self.state == state

@@ -128,7 +128,7 @@ counters! {
     /// Waits for a fill that have ended.
     fill_waits;
     /// Waits that have ended without a fill.
-    vain_fill_waits;
+    fill_wait_timeouts;
     /// Commands executed.
     commands_processed;
     /// Keys changed by commands.

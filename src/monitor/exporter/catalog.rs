@@ -13,7 +13,7 @@ use crate::exporter::series::{
 };
 use crate::readiness::readiness;
 use larder_base::os::{OS, OperatingSystem};
-use larder_cluster::health::Verdict;
+use larder_cluster::health::HealthStatus;
 use larder_command::cluster::{owned_slot_count, reachable_member_count};
 use larder_hub::pubsub::SubscriptionKind;
 use larder_hub::scripting::Scripting;
@@ -103,9 +103,9 @@ catalog! {
         Gauge "larder_ready" []
             "Whether the server is ready, as /readyz reports: 1 or 0."
             |now| readiness(now.hub).is_ok();
-        Gauge "larder_health" ["verdict"]
-            "1 for this node's verdict on its cluster, or a single server's on itself: ok, degraded or down. 0 for the others."
-            |now| by_label(Verdict::ALL.map(|verdict| (verdict.name(), verdict == now.health.verdict)));
+        Gauge "larder_health" ["status"]
+            "1 for the health status of the cluster as this node sees it, or of a single server: ok, degraded or down. 0 for the others."
+            |now| by_label(HealthStatus::ALL.map(|status| (status.name(), status == now.health.status)));
         Gauge "larder_health_survivable_failures" []
             "Further nodes that may fail before the cluster has no quorum; 0 for a single server."
             |now| now.health.survivable_failures;
@@ -179,9 +179,9 @@ catalog! {
         Counter "larder_prefix_waits_total" ["prefix", "db"]
             "Reads that have waited for a fill, by prefix rule."
             |now| now.by_rule(|rule| rule.counts.waits);
-        Counter "larder_prefix_vain_waits_total" ["prefix", "db"]
-            "Reads that have waited for a fill in vain, by prefix rule."
-            |now| now.by_rule(|rule| rule.counts.vain_waits);
+        Counter "larder_prefix_wait_timeouts_total" ["prefix", "db"]
+            "Waits for a fill that have ended without one, by prefix rule."
+            |now| now.by_rule(|rule| rule.counts.wait_timeouts);
         Counter "larder_prefix_early_refreshes_total" ["prefix", "db"]
             "Reads that were chosen to reload a key before its TTL has ended, by prefix rule."
             |now| now.by_rule(|rule| rule.counts.early_refreshes);

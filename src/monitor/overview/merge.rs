@@ -10,7 +10,7 @@ use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::overview::{flash, gain, waits};
 use larder_cluster::forecast::Obstacle;
-use larder_cluster::health::{Health, Verdict};
+use larder_cluster::health::{Health, HealthStatus};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 use larder_hub::events;
@@ -83,7 +83,7 @@ impl Reports {
             at_ms: view.now_ms,
             source: current.first().map(|own| own.name.clone()).unwrap_or_default(),
             is_cluster: view.table.is_some(),
-            health: health.verdict,
+            health: health.status,
             reason: health.reason.clone(),
             next_step: health.next_step.clone(),
             survivable_failures: view.health.survivable_failures,
@@ -120,11 +120,11 @@ impl Reports {
     }
 }
 
-/// The verdict of this node, unless that is ok and another serving node has a problem of its own.
+/// The health status of this node, unless that is ok and another serving node has a problem of its own.
 fn worst_health<'a>(own: &'a Health, reports: &[&'a Report]) -> &'a Health {
     let mut others = reports.iter().skip(1).filter(|report| report.condition == Condition::Up);
     let problem = others.find_map(|report| report.problem.as_ref());
-    problem.filter(|_| own.verdict == Verdict::Ok).unwrap_or(own)
+    problem.filter(|_| own.status == HealthStatus::Ok).unwrap_or(own)
 }
 
 fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec<NodeRow> {
@@ -199,7 +199,7 @@ fn merge_prefixes(reports: &[&Report]) -> Vec<PrefixRow> {
 
 /// The reason why no node should be stopped now, if there is one. The forecast does not know the reports of the nodes.
 fn stop_obstacle(overview: &Overview, forecast: Option<Obstacle>) -> Option<String> {
-    if overview.health != Verdict::Ok {
+    if overview.health != HealthStatus::Ok {
         return Some(overview.reason.clone());
     }
     if let Some(node) = overview.nodes.iter().find(|node| !node.waits_for.is_empty()) {

@@ -1,7 +1,7 @@
 //! The thread that records the history of this node, and makes its reports and the overview when a viewer asks.
 //!
 //! Each node makes a report on itself. The node that a viewer asks fetches the reports of the others, and merges them
-//! with its own slot table and verdict. That needs no leader and no lease. The types are in [`larder_hub::overview`].
+//! with its own slot table and health status. That needs no leader and no lease. The types are in [`larder_hub::overview`].
 //!
 //! - `report`: the part of this node, with its `history`
 //! - `merge`: the overview from all reports, with the rows of the `nodes`
@@ -9,7 +9,7 @@
 //! - `advice`: the worth of more or less memory, and suggested rules
 //! - `flash`: the fill, the reads and the wear of the flash tier
 //! - `gain`: the memory that compression would save where it is off
-//! - `waits`: the waits in vain under GUARD, and the advice on them
+//! - `waits`: the wait timeouts under GUARD, and the advice on them
 
 mod advice;
 mod checks;

@@ -1,10 +1,10 @@
-//! The cost of GUARD: the waits in vain for each prefix, and the shapes of keys for which it has stopped waiting.
+//! The cost of GUARD: the wait timeouts for each prefix, and the shapes of keys for which it has stopped waiting.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::overview::advice::rule_prefix;
-use larder_base::text::{count, counted, duration, printable};
+use larder_base::text::{counted, duration, printable};
 use larder_hub::Hub;
 use larder_hub::cache::key_shapes::STOPPED_SHAPES_MAX;
 use larder_hub::overview::keys::ROWS_MAX;
@@ -12,8 +12,8 @@ use larder_hub::overview::model::{Advice, SuggestedRule, WaitRow};
 
 /// Prefixes that the advice describes.
 const DESCRIBED_ROWS_MAX: usize = 5;
-/// An exemption from GUARD is suggested after this many waits, if all were in vain. GUARD usually stops sooner.
-const VAIN_WAITS_MIN: u64 = 20;
+/// An exemption from GUARD is suggested after this many waits, if all have timed out. GUARD usually stops sooner.
+const WAIT_TIMEOUTS_MIN: u64 = 20;
 
 /// The rows of this node.
 pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
@@ -26,8 +26,8 @@ pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
                 prefix: printable(&waits.prefix),
                 db: waits.db,
                 waits: waits.counts.waits,
-                vain_waits: waits.counts.vain_waits,
-                vain_wait_ms: waits.counts.vain_wait_ms,
+                wait_timeouts: waits.counts.wait_timeouts,
+                timed_out_wait_ms: waits.counts.timed_out_wait_ms,
                 stopped_shapes: waits.stopped_shapes.iter().map(|shape| printable(shape)).collect(),
             });
         }
@@ -35,15 +35,15 @@ pub(crate) fn own_rows(hub: &Hub) -> Vec<WaitRow> {
     rows
 }
 
-/// The sums of the rows of all nodes, those with the longest waits in vain first.
+/// The sums of the rows of all nodes, those with the most time lost in wait timeouts first.
 pub(crate) fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow> {
     let mut sums: BTreeMap<(usize, &str), WaitRow> = BTreeMap::new();
     for row in rows {
         let empty = || WaitRow { prefix: row.prefix.clone(), db: row.db, ..WaitRow::default() };
         let sum = sums.entry((row.db, &row.prefix)).or_insert_with(empty);
         sum.waits = sum.waits.saturating_add(row.waits);
-        sum.vain_waits = sum.vain_waits.saturating_add(row.vain_waits);
-        sum.vain_wait_ms = sum.vain_wait_ms.saturating_add(row.vain_wait_ms);
+        sum.wait_timeouts = sum.wait_timeouts.saturating_add(row.wait_timeouts);
+        sum.timed_out_wait_ms = sum.timed_out_wait_ms.saturating_add(row.timed_out_wait_ms);
         for shape in &row.stopped_shapes {
             if sum.stopped_shapes.len() < STOPPED_SHAPES_MAX && !sum.stopped_shapes.contains(shape) {
                 sum.stopped_shapes.push(shape.clone());
@@ -51,17 +51,17 @@ pub(crate) fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow>
         }
     }
     let mut sums: Vec<WaitRow> = sums.into_values().collect();
-    sums.sort_by_key(|row| Reverse((row.vain_wait_ms, row.stopped_shapes.len())));
+    sums.sort_by_key(|row| Reverse((row.timed_out_wait_ms, row.stopped_shapes.len())));
     sums.truncate(ROWS_MAX);
     sums
 }
 
-/// Adds the prefixes with waits in vain or stopped shapes to the advice.
+/// Adds the prefixes with wait timeouts or stopped shapes to the advice.
 pub(crate) fn add_advice(advice: &mut Advice, rows: &[WaitRow]) {
-    let costly = rows.iter().filter(|row| row.vain_waits > 0 || !row.stopped_shapes.is_empty());
+    let costly = rows.iter().filter(|row| row.wait_timeouts > 0 || !row.stopped_shapes.is_empty());
     for row in costly.take(DESCRIBED_ROWS_MAX) {
         advice.waits.push(describe(row));
-        let is_useless = row.vain_waits >= VAIN_WAITS_MIN && row.vain_waits == row.waits;
+        let is_useless = row.wait_timeouts >= WAIT_TIMEOUTS_MIN && row.wait_timeouts == row.waits;
         // A rule for the start of a prefix would also exempt other keys.
         if is_useless && rule_prefix(&row.prefix) == Some(&row.prefix) {
             advice.rules.push(SuggestedRule {
@@ -84,13 +84,13 @@ fn describe(row: &WaitRow) -> String {
     if row.db != 0 {
         keys += &format!(" in database {}", row.db);
     }
-    let mut text = match row.vain_waits {
-        0 => format!("{keys} had no wait in vain."),
-        vain_waits => format!(
-            "{keys} had {} in vain, of {} in all. That took {}.",
-            counted(vain_waits, "wait"),
-            count(row.waits),
-            duration(row.vain_wait_ms)
+    let mut text = match row.wait_timeouts {
+        0 => format!("{keys} had no wait timeout."),
+        wait_timeouts => format!(
+            "{keys} had {} in {}. That took {}.",
+            counted(wait_timeouts, "wait timeout"),
+            counted(row.waits, "wait"),
+            duration(row.timed_out_wait_ms)
         ),
     };
     if !row.stopped_shapes.is_empty() {

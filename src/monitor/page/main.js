@@ -7,11 +7,11 @@ import { byId } from "./dom.js";
 import { showNames } from "./names.js";
 import { copyCommand } from "./parts.js";
 import { Poller } from "./poll.js";
-import { showChecks, showEvents, showSilence, showVerdict } from "./status.js";
+import { showChecks, showEvents, showHealth, showSilence } from "./status.js";
 import { showWelcome } from "./welcome.js";
 
 const PANELS = [
-  showVerdict,
+  showHealth,
   showWelcome,
   showCharts,
   showNodes,

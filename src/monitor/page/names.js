@@ -110,13 +110,13 @@ function showWaits(rows) {
   ];
   showList("waits", {
     title: "Waits under GUARD",
-    note: "a wait is in vain if it ends without a fill",
+    note: "a timeout is a wait that ends without a fill",
     empty: "No reader has waited.",
     columns: [
       { title: "Prefix", class: "name", cell: prefix },
       { title: "Waits", class: "number optional", cell: (row) => short(row.waits) },
-      { title: "In vain", class: "number", cell: (row) => short(row.vain_waits) },
-      { title: "Time lost", class: "number", cell: (row) => duration(row.vain_wait_ms) },
+      { title: "Timeouts", class: "number", cell: (row) => short(row.wait_timeouts) },
+      { title: "Time lost", class: "number", cell: (row) => duration(row.timed_out_wait_ms) },
     ],
     rows,
   });

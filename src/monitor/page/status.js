@@ -1,20 +1,20 @@
-// The state in words: the verdict, the events and the checks.
+// The state in words: the health status, the events and the checks.
 
 import { byId, element, render, renderPanel } from "./dom.js";
 import { count, counted, elapsed, percent, size, timeOfDay, timeOrDate } from "./format.js";
 import { heading, nextStep, quiet, withCommands } from "./parts.js";
 
-const VERDICTS = {
+const HEALTH_STYLES = {
   ok: { word: "OK", tone: "good" },
   degraded: { word: "Degraded", tone: "warning" },
   down: { word: "Down", tone: "bad" },
 };
 const SILENCE = { word: "No answer", tone: "bad" };
 
-export function showVerdict(overview) {
+export function showHealth(overview) {
   const sentence = withCommands(overview.reason, overview.connect);
   showBanner(
-    VERDICTS[overview.health],
+    HEALTH_STYLES[overview.health],
     sentence,
     [nextStep(overview.next_step, overview.connect), notes(overview)],
     totals(overview),
@@ -22,7 +22,7 @@ export function showVerdict(overview) {
   render(byId("source"), element("span.dot"), `live from ${overview.source}`);
 }
 
-// Replaces the verdict while there is no overview. `last` is null if there has never been one.
+// Replaces the health status while there is no overview. `last` is null if there has never been one.
 export function showSilence(reason, last) {
   const name = last?.overview.source ?? "The server";
   const sentence = reason ? `${name} gives no overview: ${reason}` : `${name} does not answer`;
@@ -38,17 +38,17 @@ export function showSilence(reason, last) {
   render(byId("source"), element("span.dot"), "not live");
 }
 
-// The banner never pauses for a selection, because an old verdict would mislead.
+// The banner never pauses for a selection, because an old health status would mislead.
 function showBanner({ word, tone }, sentence, details, figures) {
   document.title = `${word} · Larder`;
-  byId("verdict").className = `card ${tone}`;
+  byId("health").className = `card ${tone}`;
   const headline = element(
     "p.headline",
     { role: "status" },
     element("span.badge", {}, word),
     element("span", {}, sentence),
   );
-  render(byId("verdict"), element("div", {}, headline, details), figures);
+  render(byId("health"), element("div", {}, headline, details), figures);
 }
 
 function notes(overview) {

@@ -7,7 +7,7 @@
 //! - `recovery`: `CLUSTER RECOVER`, and the fencing of the old generation
 //! - `registration`: registers this node in the slot table, and follows the addresses and tables of other
 //!   nodes
-//! - `doubles`: keeps a second process with the id of a member out of the cluster
+//! - `duplicate_nodes`: keeps a second process with the id of a member out of the cluster
 //! - `reconnect`: contacts members that gossip has lost
 //! - `advertised_address`: detects this node's address and its changes
 //! - `departure`: hands the slots over for a drain or a restart, and leaves or stops
@@ -25,7 +25,7 @@ pub(super) mod cleanup;
 pub(crate) mod controller;
 pub(super) mod databases;
 pub(super) mod departure;
-pub(super) mod doubles;
+pub(super) mod duplicate_nodes;
 mod linger;
 pub(super) mod reconnect;
 pub(crate) mod recovery;

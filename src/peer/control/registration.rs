@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use crate::control::bootstrap::no_leader_reason;
-use crate::control::doubles;
+use crate::control::duplicate_nodes;
 use crate::gossip::membership::MembershipView;
 use crate::gossip::metadata::PeerMetadata;
 use crate::node::Node;
@@ -27,8 +27,8 @@ pub(crate) async fn register(node: Arc<Node>) {
     loop {
         tick::wait_for(CHECK_MS, local.registration_requested()).await;
         let table = node.ownership().table();
-        let is_blocked =
-            doubles::other_process(&table, node.process()).is_some_and(|other| !local.may_replace(other));
+        let is_blocked = duplicate_nodes::other_process(&table, node.process())
+            .is_some_and(|other| !local.may_replace(other));
         if !table.cluster.is_bootstrapped() || local.has_left() || is_blocked {
             continue;
         }
@@ -91,7 +91,7 @@ pub(crate) async fn track_peers(node: Arc<Node>) {
     }
 }
 
-/// Takes over new addresses, except those of doubles. A node without a slot table may have spread them.
+/// Takes over new addresses, except those of duplicate nodes. A node without a slot table may have spread them.
 async fn update_addresses(node: &Arc<Node>, view: &MembershipView) {
     let mut checks = JoinSet::new();
     for peer in view.alive().filter(|peer| node.rpc().address(peer.id) != Some(peer.peer_addr)) {
@@ -99,7 +99,7 @@ async fn update_addresses(node: &Arc<Node>, view: &MembershipView) {
         let process = NodeProcess { id: peer.id, incarnation: peer.incarnation };
         let address = peer.peer_addr;
         checks.spawn(async move {
-            if doubles::is_admitted(&node, process).await {
+            if duplicate_nodes::is_admitted(&node, process).await {
                 node.rpc().set_address(process.id, address);
             }
         });

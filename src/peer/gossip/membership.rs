@@ -456,8 +456,8 @@ fn take_snapshot(chitchat: &Chitchat, own: &GossipConfig) -> ChitchatSnapshot {
     let is_own = |peer: &PeerMetadata| peer.id == own.node_id && peer.incarnation == own.incarnation;
     let cluster =
         peers.iter().find(|(_, peer)| is_own(peer)).map_or(ClusterId(0), |(_, peer)| peer.metadata.cluster);
-    // A process with a new address or restarted gossip appears several times for a while. A double that has exited must not
-    // hide the member.
+    // A process with a new address or restarted gossip appears several times for a while. A duplicate node that has exited
+    // must not hide the member.
     peers.sort_by_key(|(generation, peer)| (is_own(peer), peer.alive, peer.incarnation, *generation));
     for (_, peer) in peers {
         let theirs = peer.metadata.cluster;

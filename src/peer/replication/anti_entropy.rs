@@ -148,8 +148,8 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
 
 /// The slots in which a replica is in sync and follows the changes. A detached copy may differ until its repair has ended.
 fn attached_slots(node: &Node, replica: NodeProcess) -> SlotSet {
-    let followed = node.streams().slots(replica).intersection(&node.streams().counted_slots(replica));
-    followed.intersection(&node.ownership().table().in_sync_slots(replica.id))
+    let streamed = node.streams().slots(replica).intersection(&node.streams().counted_slots(replica));
+    streamed.intersection(&node.ownership().table().in_sync_slots(replica.id))
 }
 
 /// The block with the last change of a slot; `None` while a command holds its shard.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::replication::error::RequestRefused;
 use crate::rpc::message::{CopyRequest, RpcResponse};
 use crate::slots::claim::Claim;
-use crate::slots::followed::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
+use crate::slots::replica_slots::CopiesOf;
 use crate::task_yield::{wait_for_flash, wait_for_shards, wait_for_training, yield_to_others};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
@@ -170,6 +170,6 @@ impl IncomingCopy {
 
     fn is_among(&self, copies: &CopiesOf) -> bool {
         // A complete copy of these slots is not this one, and its keys must not be changed.
-        self.slots.is_subset(&copies.followed.without(&copies.complete))
+        self.slots.is_subset(&copies.replica_slots.without(&copies.complete))
     }
 }

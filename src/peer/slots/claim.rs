@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::slots::followed::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
+use crate::slots::replica_slots::CopiesOf;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 

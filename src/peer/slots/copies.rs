@@ -1,4 +1,4 @@
-//! State of the copies that this node has of other nodes' slots. [`followed`](super::followed) changes it.
+//! State of the copies that this node has of other nodes' slots. [`replica_slots`](super::replica_slots) changes it.
 
 use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
@@ -7,8 +7,8 @@ use larder_cluster::slot_set::SlotSet;
 #[derive(Default)]
 pub(super) struct Copies {
     /// Copies that belong to the owner and epoch in the current slot table.
-    pub followed: SlotSet,
-    /// Followed slots with all keys, to which changes can be applied.
+    pub replica_slots: SlotSet,
+    /// Replica slots with all keys, to which changes can be applied.
     pub complete: SlotSet,
     /// Complete copies that their primary is handing over to this node.
     pub arriving: SlotSet,
@@ -28,7 +28,7 @@ impl Copies {
     /// Turns the copy of a slot into the node's own keys. Returns whether there was one.
     pub(crate) fn take(&mut self, slot: Slot) -> bool {
         let is_complete = self.complete.contains(slot);
-        for set in [&mut self.followed, &mut self.complete, &mut self.arriving, &mut self.given_back] {
+        for set in [&mut self.replica_slots, &mut self.complete, &mut self.arriving, &mut self.given_back] {
             set.remove(slot);
         }
         is_complete

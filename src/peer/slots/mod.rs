@@ -1,7 +1,7 @@
 //! Slots of this node: the current slot table, and the slots that may be served.
 //!
 //! - `ownership`: holds the current slot table and decides which slots this node serves
-//! - `copies`, `followed`: the copies that this node has as a replica, and their life cycle
+//! - `copies`, `replica_slots`: the copies that this node has as a replica, and their life cycle
 //! - `eviction_delay`: the time for which a full node refuses new copies
 //! - `claim`: lets the replication threads change copies while the slot table changes
 //! - `pause`: the pause of slots during a hand-over
@@ -13,8 +13,8 @@ pub mod claim;
 pub mod client_notices;
 mod copies;
 mod eviction_delay;
-pub(crate) mod followed;
 pub mod ownership;
 pub mod pause;
 pub mod progress;
+pub(crate) mod replica_slots;
 mod restore;

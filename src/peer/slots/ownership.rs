@@ -8,7 +8,7 @@
 //! An absent node keeps the slots that wait for it, and lacks only the lease to serve them (R13). The keys of a slot
 //! that it has lost never become its own again: they only shorten the next copy (R14).
 //!
-//! A replica of a slot has a hidden copy, too, which [`followed`](super::followed) keeps. It serves the slot with
+//! A replica of a slot has a hidden copy, too, which [`replica_slots`](super::replica_slots) keeps. It serves the slot with
 //! these keys if the table says that the new owner continues with them. If it has lost that copy, it *withholds* the
 //! slot and gives it back to an in-sync member, if need be after that one's return. Only a slot without a present or
 //! awaited in-sync member starts empty, which is reported.

@@ -28,7 +28,7 @@ impl SlotOwnership {
         let copies = &state.copies;
         // A copy with half of a unit is like one that has missed changes.
         let complete = copies.complete.without(&copies.in_unit).without(&owned);
-        let others = copies.followed.union(&copies.outdated).without(&owned);
+        let others = copies.replica_slots.union(&copies.outdated).without(&owned);
         let slots = state.taken_over().union(&others);
         let node = SavedNode {
             id: self.process.id,
@@ -105,10 +105,10 @@ impl SlotOwnership {
         }
         let outdated = copies.without(&complete);
         for slot in copies.iter() {
-            keyspace.follow_slot(slot, true);
+            keyspace.set_replica_slot(slot, true);
         }
         state.dirty = state.dirty.without(&copies);
-        state.copies.followed = complete.clone();
+        state.copies.replica_slots = complete.clone();
         state.copies.complete = complete;
         state.copies.outdated = outdated;
         self.publish_copies(&mut state);
@@ -125,7 +125,7 @@ impl SlotOwnership {
         let table = Arc::clone(&state.view.table);
         if state.predecessor.is_some() && table.lists(self.process) {
             state.predecessor = None;
-            let ended = state.copies.followed.without(&table.in_sync_slots(self.process.id));
+            let ended = state.copies.replica_slots.without(&table.in_sync_slots(self.process.id));
             self.retire(state, &ended);
         }
     }

@@ -87,7 +87,7 @@ async fn handle_connection(
             return Ok(());
         }
         if !handler.admits(&session.peer).await {
-            return Err(PeerError::Double.into());
+            return Err(PeerError::DuplicateNode.into());
         }
         if let Some(place) = session.link_place {
             let noise = session.sender.into_session(session.receiver)?;

@@ -24,7 +24,7 @@ pub enum PeerError {
     /// Name and secret match, but the cluster was bootstrapped separately.
     WrongClusterId,
     /// The peer has the id of a member whose process is another one.
-    Double,
+    DuplicateNode,
     HandshakeTimeout,
     /// The connection ended within a message.
     Truncated,
@@ -68,7 +68,7 @@ impl PeerError {
         Self::WrongClusterName,
         Self::WrongSecret,
         Self::WrongClusterId,
-        Self::Double,
+        Self::DuplicateNode,
         Self::HandshakeTimeout,
         Self::Truncated,
         Self::Oversized,
@@ -96,7 +96,7 @@ impl PeerError {
             Self::WrongClusterName => "wrong_cluster_name",
             Self::WrongSecret => "wrong_secret",
             Self::WrongClusterId => "wrong_cluster",
-            Self::Double => "double",
+            Self::DuplicateNode => "duplicate_node",
             Self::HandshakeTimeout => "handshake_timeout",
             Self::Truncated => "truncated",
             Self::Oversized => "oversized",
@@ -153,7 +153,7 @@ impl fmt::Display for PeerError {
             Self::WrongClusterName => "different cluster-name",
             Self::WrongSecret => "different cluster-secret",
             Self::WrongClusterId => "different cluster with the same name",
-            Self::Double => "another process has the same node id; one of them has a copy of the other's dir",
+            Self::DuplicateNode => "another process has the same node id; one of them has a copy of the other's dir",
             Self::HandshakeTimeout => "handshake timed out",
             Self::Truncated => "connection ended within a message",
             Self::Oversized => "message too long",

@@ -62,8 +62,8 @@ pub(crate) struct RequestPart {
     pub client: Option<LinkClient>,
     /// Its client, if the part may take a fill lease. The other node needs only the user.
     pub user: Option<Rc<Caller>>,
-    /// It has been sent as a detour, so further attempts wait for the time of a retry.
-    pub has_taken_detour: bool,
+    /// It has been sent as a hedged read, so further attempts wait for the time of a retry.
+    pub is_hedged: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Unix time of the last attempt to send or run it; 0 before the first.
@@ -93,7 +93,7 @@ impl RequestPart {
             caller: None,
             client: None,
             user: None,
-            has_taken_detour: false,
+            is_hedged: false,
             redirects: 0,
             tried_ms: 0,
             held_since_ms: 0,

@@ -26,8 +26,8 @@ type UpstreamMap = RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>;
 pub struct UpstreamPool {
     pub(super) hub: Arc<Hub>,
     shared: UpstreamMap,
-    /// Upstreams for the detours of reads, to primaries and to replicas. No write delays them.
-    for_detours: UpstreamMap,
+    /// Upstreams for hedged reads, to primaries and to replicas. No write delays them.
+    for_hedged_reads: UpstreamMap,
     for_replicas: UpstreamMap,
     /// Upstreams for scripts. A slow script delays only those that were sent after it before it was known to be
     /// slow, or when all [`GATEWAY_SCRIPT_UPSTREAMS`] are in use.
@@ -49,7 +49,7 @@ impl UpstreamPool {
         Self {
             hub: Arc::clone(hub),
             shared: RefCell::default(),
-            for_detours: RefCell::default(),
+            for_hedged_reads: RefCell::default(),
             for_replicas: RefCell::default(),
             for_scripts: RefCell::default(),
             dedicated: RefCell::default(),
@@ -70,9 +70,9 @@ impl UpstreamPool {
         self.find_or_open(&self.shared, key, Purpose::Requests)
     }
 
-    /// As [`Self::shared_upstream`], for the detour of a read.
-    pub(crate) fn detour_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
-        self.find_or_open(&self.for_detours, key, Purpose::Requests)
+    /// As [`Self::shared_upstream`], for a hedged read.
+    pub(crate) fn hedged_read_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
+        self.find_or_open(&self.for_hedged_reads, key, Purpose::Requests)
     }
 
     /// As [`Self::shared_upstream`], for a read from a replica.
@@ -82,7 +82,7 @@ impl UpstreamPool {
 
     /// The upstreams of which there is one for each key.
     fn keyed(&self) -> [&UpstreamMap; 3] {
-        [&self.shared, &self.for_detours, &self.for_replicas]
+        [&self.shared, &self.for_hedged_reads, &self.for_replicas]
     }
 
     /// The time for which a read waits for one node before it asks elsewhere, too.
@@ -95,7 +95,7 @@ impl UpstreamPool {
         self.shared.borrow().get(&key).is_some_and(|upstream| upstream.has_answered_within(self.patience()))
     }
 
-    /// Marks the calls on silent shared upstreams, so that reads take a detour.
+    /// Marks the calls on silent shared upstreams, so that reads are hedged.
     pub(crate) fn mark_overdue_calls(&self) {
         let patience = self.patience();
         for upstream in self.shared.borrow().values().filter(|upstream| upstream.is_silent_for(patience)) {

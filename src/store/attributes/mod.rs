@@ -93,7 +93,7 @@ impl<'a> Attributes<'a> {
         self.0.is_empty()
     }
 
-    /// The time that the load of the value took; 0 if the value was not written as the fill of a lease.
+    /// The time that the load of the value took; 0 if the value was not written under a fill lease.
     pub fn cost_ms(self) -> u16 {
         self.parts().cost_ms
     }

@@ -401,7 +401,8 @@ impl Keyspace {
         lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> bool {
         let mut busy = ShardSet::EMPTY;
-        // In a small cache, the new dictionary alone exceeds the share. And the trainer's memory may have raised the reserve.
+        // The memory that compression itself takes is tolerated as well. In a small cache, a new dictionary is larger than
+        // the part of the limit that a sweep may exceed, and the trainer's memory may have raised the reserve.
         let taken_bytes = self.compression.bytes() + self.reserved_bytes();
         let tolerated_bytes =
             self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE + taken_bytes.cast_signed();

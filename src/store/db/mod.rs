@@ -269,7 +269,7 @@ impl Db {
             _ => None,
         }));
         let shares = used().filter_map(|handle| table.belongings(handle).stub);
-        table.stubs.validate(shares, |slot| self.observers.is_followed(slot));
+        table.stubs.validate(shares, |slot| self.observers.is_replica_slot(slot));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
         assert!(

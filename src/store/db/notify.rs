@@ -189,7 +189,7 @@ impl Db {
         }
     }
 
-    /// Records that a client deletes a key, which revokes its lease. The key usually is missing during a fill, so there
+    /// Records that a client deletes a key, which revokes its fill lease. The key usually is missing during a fill, so there
     /// is no change that observers could see.
     pub fn record_deletion(&mut self, key: &Key<'_>, now_ms: u64) {
         self.fill_leases().revoke_key(key.bytes);

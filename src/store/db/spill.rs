@@ -40,12 +40,12 @@ impl Db {
             return true;
         }
         let slot = self.table.slot(handle);
-        !self.observers.is_followed(slot) && !self.observers.is_paused(slot)
+        !self.observers.is_replica_slot(slot) && !self.observers.is_paused(slot)
     }
 
     /// Whether this node has a key only as a replica.
-    pub fn follows(&self, key: &Key<'_>) -> bool {
-        self.observers.is_followed(key.hashed.slot)
+    pub fn is_replica_key(&self, key: &Key<'_>) -> bool {
+        self.observers.is_replica_slot(key.hashed.slot)
     }
 
     /// As [`Db::is_protected`], for a key. It is false if the key does not exist.
@@ -147,8 +147,8 @@ impl Db {
         };
         // The observers of the write may read the value, so it counts before.
         let share = stub.share(key.bytes.len(), key.hashed.slot);
-        let is_followed = self.follows(key);
-        self.table.stubs.add(share, value.dictionary.as_ref(), is_followed);
+        let is_replica = self.is_replica_key(key);
+        self.table.stubs.add(share, value.dictionary.as_ref(), is_replica);
         let result = self.replace_value(key, found, &content, write);
         match result {
             Ok(()) => self.requeue(key),

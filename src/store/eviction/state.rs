@@ -29,7 +29,7 @@ pub(crate) struct EvictionState {
     /// The prefix rules of this database, and whether one of them has `EVICT no`.
     rules: Option<Arc<RuleTable>>,
     pub(super) pins_any: bool,
-    /// Next block of the queue rebuild that follows a change of the policy, the rules or the followed slots.
+    /// Next block of the queue rebuild that follows a change of the policy, the rules or the replica slots.
     pub(crate) queue_rebuild_block: Option<usize>,
 }
 
@@ -100,7 +100,7 @@ impl EvictionState {
         handle: Handle,
     ) -> bool {
         self.may_lose(table, handle)
-            && !observers.follows_entry(table, handle)
+            && !observers.is_replica_entry(table, handle)
             && !is_stub(table.arena.cell(handle))
     }
 
@@ -125,7 +125,7 @@ impl EvictionState {
             let bytes = table.footprint(handle);
             self.queues.push(&mut table.arena, Queue::Pinned, handle, bytes);
         } else if (!self.policy.is_volatile() || expires_at_ms.is_some())
-            && !observers.is_followed(hashed.slot)
+            && !observers.is_replica_slot(hashed.slot)
         {
             let bytes = table.footprint(handle);
             self.queues.admit(&mut table.arena, handle, hashed.hash, bytes);
@@ -147,10 +147,10 @@ impl EvictionState {
         if is_stub(table.arena.cell(handle)) {
             table.stubs.has_protected |= self.protects(table, handle);
             let is_lost = table.cold(handle).is_some_and(|cold| cold.stub().place == Place::Lost);
-            table.stubs.needs_scan |= is_lost && !observers.follows_entry(table, handle);
+            table.stubs.needs_scan |= is_lost && !observers.is_replica_entry(table, handle);
         }
         let wanted = match queue {
-            // This comes first, because pinned entries count towards their share also in a followed slot.
+            // This comes first, because pinned entries count towards their share also in a replica slot.
             _ if self.is_pinned(table, handle) => Queue::Pinned,
             _ if !self.is_evictable(table, observers, handle) => Queue::None,
             Queue::None | Queue::Pinned => new_queue,

@@ -89,7 +89,10 @@ impl<'a> Evictor<'a> {
         while let Some(handle) =
             if self.spares_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }
         {
-            debug_assert!(!self.is_spared(handle), "a followed or pinned entry is never a victim");
+            debug_assert!(
+                !self.is_spared(handle),
+                "a pinned entry or one of a replica slot is never a victim"
+            );
             let queue = entry::queue(self.db.table.arena.cell(handle));
             let bytes = self.db.table.footprint(handle);
             self.db.eviction.queues.remove(&mut self.db.table.arena, handle, bytes);
@@ -103,9 +106,11 @@ impl<'a> Evictor<'a> {
         victims
     }
 
-    /// Whether entries may be followed, pinned or stubs, so that the policy must not choose among all.
+    /// Whether entries may be in replica slots, pinned or stubs, so that the policy must not choose among all.
     fn spares_any(&self) -> bool {
-        self.db.observers.follows_any() || self.db.eviction.pins_any || self.db.table.stubs.totals.values > 0
+        self.db.observers.has_replica_slots()
+            || self.db.eviction.pins_any
+            || self.db.table.stubs.totals.values > 0
     }
 
     /// The next victim of the policy among all entries.
@@ -123,7 +128,7 @@ impl<'a> Evictor<'a> {
         }
     }
 
-    /// The next victim among the entries that are neither followed nor pinned. The policies without queues draw
+    /// The next victim among the entries that are neither pinned nor in a replica slot. The policies without queues draw
     /// at random, and take the oldest such entry if they draw none.
     fn own_victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
         // Outside a rebuild the queues have all evictable entries, so no draw could find one.
@@ -159,10 +164,10 @@ impl<'a> Evictor<'a> {
             .filter(|&handle| !self.is_spared(handle))
     }
 
-    /// Whether an entry is followed, pinned or a stub.
+    /// Whether an entry is in a replica slot, pinned or a stub.
     fn is_spared(&self, handle: Handle) -> bool {
         let Db { table, observers, eviction, .. } = &*self.db;
-        observers.follows_entry(table, handle)
+        observers.is_replica_entry(table, handle)
             || eviction.is_pinned(table, handle)
             || table.cold(handle).is_some()
     }
@@ -236,7 +241,7 @@ impl<'a> Evictor<'a> {
     }
 
     /// Updates the queue membership of a bounded number of entries, after a change of the policy, the rules or the
-    /// followed slots. Entries that were accessed join the main queue. Returns true while work remains.
+    /// replica slots. Entries that were accessed join the main queue. Returns true while work remains.
     pub(crate) fn rebuild_queues_slice(&mut self) -> bool {
         let Some(mut block) = self.db.eviction.queue_rebuild_block else { return false };
         let mut visited = 0;
@@ -347,7 +352,7 @@ mod tests {
         keyspace
     }
 
-    /// Evicts until no entry may be evicted. Returns the number of entries in followed slots.
+    /// Evicts until no entry may be evicted. Returns the number of entries in replica slots.
     fn evict_all(shard: &mut Shard) -> usize {
         assert!((0..ENTRIES).any(|_| !evict_slice(shard)), "an evictable entry is left");
         let db = shard.db(0);
@@ -360,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn followed_entries_are_not_evicted() {
+    fn entries_of_replica_slots_are_not_evicted() {
         for policy in [
             Policy::AllkeysLru,
             Policy::AllkeysLfu,
@@ -371,18 +376,18 @@ mod tests {
             Policy::VolatileTtl,
         ] {
             let keyspace = half_volatile(policy);
-            let followed = keyspace.shard_map().local_slots().step_by(2);
+            let replica_slots = keyspace.shard_map().local_slots().step_by(2);
             let mut shard = keyspace.lock(0);
-            for slot in followed.clone() {
+            for slot in replica_slots.clone() {
                 SlotRole::new(shard.db(0), slot).hide();
-                SlotRole::new(shard.db(0), slot).set_followed(true);
+                SlotRole::new(shard.db(0), slot).set_replica(true);
             }
             let copies = shard.db(0).observers.hidden_counts().0;
-            assert!(copies > ENTRIES / 3, "{copies} entries are followed");
+            assert!(copies > ENTRIES / 3, "{copies} entries are in replica slots");
             assert_eq!(evict_all(&mut shard), copies, "{policy:?}: only the primaries evict");
             assert_eq!(shard.db(0).entries() > 0, policy.is_volatile());
             // The node becomes the primary of these slots.
-            for slot in followed {
+            for slot in replica_slots {
                 SlotRole::new(shard.db(0), slot).show();
             }
             assert_eq!(evict_all(&mut shard), 0);

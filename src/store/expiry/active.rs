@@ -43,7 +43,7 @@ impl<'a> ActiveExpiry<'a> {
         count
     }
 
-    /// As [`Self::expire`], but keeps entries of followed slots until `delay_ms` after their expiration. Returns
+    /// As [`Self::expire`], but keeps entries of replica slots until `delay_ms` after their expiration. Returns
     /// whether more remain.
     pub(crate) fn expire_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
         if self.expire(now_ms.saturating_sub(delay_ms), max) == max {
@@ -54,7 +54,7 @@ impl<'a> ActiveExpiry<'a> {
         let Db { table, observers, expiry, .. } = &mut *self.db;
         let is_own = |handle| {
             table.deadline_ms(handle).is_some_and(|deadline_ms| deadline_ms <= now_ms)
-                && !observers.follows_entry(table, handle)
+                && !observers.is_replica_entry(table, handle)
         };
         let has_more = expiry.take_selected(now_ms, max, &mut expired, is_own);
         self.remove_expired(expired, has_more, now_ms);
@@ -82,18 +82,18 @@ impl<'a> ActiveExpiry<'a> {
         })
     }
 
-    /// As [`Self::expire_fields`], but keeps fields in followed slots until `delay_ms` after their expiration.
+    /// As [`Self::expire_fields`], but keeps fields in replica slots until `delay_ms` after their expiration.
     pub(crate) fn expire_fields_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
         self.expire_fields(now_ms.saturating_sub(delay_ms), max)
             || self.expire_found_fields(now_ms, max, |db| Self::search_own_hash(db, now_ms))
     }
 
-    /// Looks for a hash with an expired field outside the followed slots, in one set of the index.
+    /// Looks for a hash with an expired field outside the replica slots, in one set of the index.
     fn search_own_hash(db: &mut Db, now_ms: u64) -> Search {
         let Db { table, observers, field_expiry, .. } = db;
         field_expiry.index.find_selected(now_ms, |handle| {
             next_field_expiry_ms(table, handle).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
-                && !observers.follows_entry(table, handle)
+                && !observers.is_replica_entry(table, handle)
         })
     }
 

@@ -312,9 +312,9 @@ fn report_of(db: &Db) -> ShardReport {
     let stubs = &db.table.stubs;
     let own_bytes = stubs.totals.memory_bytes / stubs.totals.values.max(1) * stubs.own_values();
     // A node can evict only its own stubs. So it limits their number in a slot, and its primaries do the same for theirs.
-    let followed_slots = db.observers.followed_slots();
-    let slots = db.table.index.occupied_slots().max(followed_slots);
-    let own_slots = (slots - followed_slots).max(slots.div_ceil(OWN_SLOTS_SHARE_MIN)).max(1);
+    let replica_slots = db.observers.replica_slots();
+    let slots = db.table.index.occupied_slots().max(replica_slots);
+    let own_slots = (slots - replica_slots).max(slots.div_ceil(OWN_SLOTS_SHARE_MIN)).max(1);
     ShardReport {
         stubs: stubs.totals,
         projected_bytes: own_bytes * slots as u64 / own_slots as u64,

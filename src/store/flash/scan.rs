@@ -109,7 +109,7 @@ impl<'a> StubScanner<'a> {
             return;
         }
         let Some(value) = self.db.table.cold(handle).map(Cold::detach) else { return };
-        if self.db.observers.follows_entry(&self.db.table, handle) {
+        if self.db.observers.is_replica_entry(&self.db.table, handle) {
             return self.visit_copy(handle, value, conditions);
         }
         if !self.db.may_change(handle) {

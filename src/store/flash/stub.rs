@@ -234,10 +234,10 @@ pub(crate) struct Stubs {
     /// Holds each dictionary as long as a record needs it. Its totals stay 0.
     pub(super) dictionaries: Frames,
     pub(crate) totals: StubTotals,
-    /// The number of stubs in each slot, negated in a followed slot. It ends with the last slot that has had one.
+    /// The number of stubs in each slot, negated in a replica slot. It ends with the last slot that has had one.
     by_slot: Vec<i32>,
-    /// The stubs in followed slots.
-    pub(crate) followed_values: u64,
+    /// The stubs in replica slots.
+    pub(crate) replica_values: u64,
     /// The policy or the rules may protect the key of a stub, so a scan must recall its value when memory has room.
     pub(crate) has_protected: bool,
     /// Stubs of this node's own may have lost their record, so a scan must begin.
@@ -252,7 +252,7 @@ pub(crate) struct Stubs {
 
 impl Stubs {
     /// Counts a new stub, whose record needs this dictionary.
-    pub(crate) fn add(&mut self, share: StubShare, dictionary: Option<&Arc<Dictionary>>, is_followed: bool) {
+    pub(crate) fn add(&mut self, share: StubShare, dictionary: Option<&Arc<Dictionary>>, is_replica: bool) {
         if let Some(dictionary) = dictionary {
             self.dictionaries.add(dictionary, Totals::default());
         }
@@ -260,10 +260,10 @@ impl Stubs {
         if self.by_slot.len() <= slot {
             self.by_slot.resize(slot + 1, 0);
         }
-        debug_assert!(self.by_slot[slot] == 0 || (self.by_slot[slot] < 0) == is_followed);
-        self.by_slot[slot] += if is_followed { -1 } else { 1 };
-        self.followed_values += u64::from(is_followed);
-        self.needs_scan |= !is_followed && share.place == PlaceKind::Lost;
+        debug_assert!(self.by_slot[slot] == 0 || (self.by_slot[slot] < 0) == is_replica);
+        self.by_slot[slot] += if is_replica { -1 } else { 1 };
+        self.replica_values += u64::from(is_replica);
+        self.needs_scan |= !is_replica && share.place == PlaceKind::Lost;
         self.totals.add(share.totals());
     }
 
@@ -274,17 +274,17 @@ impl Stubs {
             self.dictionaries.remove(Share { dictionary, totals: Totals::default() });
         }
         let count = &mut self.by_slot[usize::from(share.slot)];
-        self.followed_values -= u64::from(*count < 0);
+        self.replica_values -= u64::from(*count < 0);
         *count -= count.signum();
         self.totals.subtract(share.totals());
     }
 
     /// Notes that this node has become a replica of a slot, or has ceased to be one.
-    pub(crate) fn set_followed(&mut self, slot: LocalSlot, is_followed: bool) {
+    pub(crate) fn set_replica(&mut self, slot: LocalSlot, is_replica: bool) {
         let Some(count) = self.by_slot.get_mut(slot.index()).filter(|count| **count != 0) else { return };
-        debug_assert!((*count > 0) == is_followed, "the role has changed");
-        self.followed_values = self.followed_values.saturating_add_signed(i64::from(*count));
-        self.needs_scan |= !is_followed;
+        debug_assert!((*count > 0) == is_replica, "the role has changed");
+        self.replica_values = self.replica_values.saturating_add_signed(i64::from(*count));
+        self.needs_scan |= !is_replica;
         *count = -*count;
     }
 
@@ -293,9 +293,9 @@ impl Stubs {
         self.by_slot.get(slot.index()).is_some_and(|count| *count != 0)
     }
 
-    /// The stubs outside the followed slots.
+    /// The stubs outside the replica slots.
     pub(crate) fn own_values(&self) -> u64 {
-        self.totals.values - self.followed_values
+        self.totals.values - self.replica_values
     }
 
     /// Recounts the totals; for tests.
@@ -303,19 +303,19 @@ impl Stubs {
     pub(crate) fn validate(
         &self,
         shares: impl Iterator<Item = StubShare>,
-        is_followed: impl Fn(LocalSlot) -> bool,
+        is_replica_slot: impl Fn(LocalSlot) -> bool,
     ) {
         let mut totals = StubTotals::default();
         let mut by_slot = vec![0; self.by_slot.len()];
-        let mut followed_values = 0;
+        let mut replica_values = 0;
         for share in shares {
             totals.add(share.totals());
             assert!(share.dictionary.is_none_or(|number| self.dictionaries.dictionary(number).is_some()));
-            let is_followed = is_followed(LocalSlot::from_index(usize::from(share.slot)));
-            by_slot[usize::from(share.slot)] += if is_followed { -1 } else { 1 };
-            followed_values += u64::from(is_followed);
+            let is_replica = is_replica_slot(LocalSlot::from_index(usize::from(share.slot)));
+            by_slot[usize::from(share.slot)] += if is_replica { -1 } else { 1 };
+            replica_values += u64::from(is_replica);
         }
-        assert_eq!((totals, followed_values), (self.totals, self.followed_values));
+        assert_eq!((totals, replica_values), (self.totals, self.replica_values));
         assert!(by_slot == self.by_slot, "the stubs of a slot are miscounted");
     }
 }

@@ -67,7 +67,7 @@ pub struct TierStats {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ShardReport {
     pub(super) stubs: StubTotals,
-    /// The memory of all stubs if the followed slots had as many as the node's own.
+    /// The memory of all stubs if the replica slots had as many as the node's own.
     pub(super) projected_bytes: u64,
     /// The shard has evicted its stubs below this position.
     pub(super) floor: u64,

@@ -52,13 +52,13 @@ impl PurgeTarget {
     /// Stops the fills that began before a purge. Call it before the first step: a fill is then either refused, or
     /// early enough to be removed.
     pub fn revoke_fills(&self, db: &mut Db) {
-        let mut leases = db.fill_leases();
+        let mut fill_leases = db.fill_leases();
         match self {
-            Self::Prefix(prefix) => leases.revoke(|key| key.starts_with(prefix)),
-            Self::Pattern(pattern) => leases.revoke(|key| glob::matches(pattern, key, false)),
+            Self::Prefix(prefix) => fill_leases.revoke(|key| key.starts_with(prefix)),
+            Self::Pattern(pattern) => fill_leases.revoke(|key| glob::matches(pattern, key, false)),
             Self::Tags(tags) => {
                 for tag in tags {
-                    leases.revoke_tagged(tag);
+                    fill_leases.revoke_tagged(tag);
                 }
             }
         }

@@ -562,7 +562,7 @@ impl Keyspace {
         let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);
         let rebuilds_queues = is_tight || !self.roles.is_table_changing(now_ms);
         for db in guard.dbs_mut() {
-            if db.observers.follows_any() {
+            if db.observers.has_replica_slots() {
                 let delay_ms = self.roles.note_copies(shard);
                 removals |=
                     expire && ActiveExpiry::new(db).expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);

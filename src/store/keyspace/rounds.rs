@@ -4,7 +4,7 @@
 //! the same time to be accessed in every shard, as if there were one pair of queues. No clock is needed for that: in
 //! each *round* of a queue, every shard has a *quota* of an eighth of the bytes in its queue. Each entry that
 //! eviction examines counts, whether it stays or not. So a shard of hot keys spends its quota and loses nothing. The
-//! next round begins once all shards have spent theirs. Followed slots are in no queue, and add nothing to a quota.
+//! next round begins once all shards have spent theirs. Replica slots are in no queue, and add nothing to a quota.
 //!
 //! A writer evicts in its own shard while the quota lasts, and writes no shared state. Then the share of all small
 //! queues together selects the queue, and the writer turns to a shard that has some quota left for it.
@@ -384,7 +384,7 @@ mod tests {
     #[test]
     fn copies_do_not_displace_the_keys_of_their_shard() {
         let keyspace = cache(3, Policy::AllkeysLru);
-        keyspace.follow_slot(slot_of(b"{copy}"), true);
+        keyspace.set_replica_slot(slot_of(b"{copy}"), true);
         write(&keyspace, "{copy}", 0..2000, HOUR_MS);
         write(&keyspace, "own", 0..12_000, HOUR_MS);
         assert_eq!(read(&keyspace, "own", 10_000..12_000), 2000);

@@ -9,18 +9,18 @@ const SETTLE_MS: u64 = 500;
 /// Calls of `Keyspace::balance_roles` for which a [`ReplicaCeiling`] holds after the last report: about a second.
 const CEILING_TICKS: u64 = 10;
 
-/// The state; see the module. Without followed slots and replicas, it stays at its default.
+/// The state; see the module. Without replica slots and replicas, it stays at its default.
 #[derive(Debug, Default)]
 pub(crate) struct Roles {
-    /// Time for which expired entries of followed slots are kept.
+    /// Time for which expired entries of replica slots are kept.
     pub(super) expiry_delay_ms: AtomicU64,
-    /// The shards with followed slots. A shard enters and leaves only under its lock.
+    /// The shards with replica slots. A shard enters and leaves only under its lock.
     pub(super) shards_with_copies: AtomicShardSet,
-    /// Whether the followed slots are fuller than the node's own.
+    /// Whether the replica slots are fuller than the node's own.
     pub(super) spares_own: AtomicBool,
     /// Whether the node has enough keys of its own to make room for the changes of its primaries.
     pub(super) has_own_keys: AtomicBool,
-    /// The part of all entries that followed slots have, in thousandths.
+    /// The part of all entries that replica slots have, in thousandths.
     pub(super) copied_permille: AtomicU64,
     /// Whether no key was evicted since the slots of the cluster last changed.
     pub(super) is_rebalanced: AtomicBool,
@@ -41,7 +41,7 @@ impl Roles {
         changed_ms != 0 && now_ms.abs_diff(changed_ms) < SETTLE_MS
     }
 
-    /// Whether this node follows slots.
+    /// Whether this node has replica slots.
     pub(super) fn has_copies(&self) -> bool {
         !self.shards_with_copies.load().is_empty()
     }
@@ -52,7 +52,7 @@ impl Roles {
         1.0 - copied as f64 / 1e3
     }
 
-    /// Notes that a locked shard has followed slots. Returns the delay of their expiry.
+    /// Notes that a locked shard has replica slots. Returns the delay of their expiry.
     pub(crate) fn note_copies(&self, shard: usize) -> u64 {
         self.shards_with_copies.insert(shard);
         self.expiry_delay_ms.load(Ordering::Relaxed)

@@ -1,7 +1,7 @@
 //! Memory of a node that is the primary of some slots and a replica of others.
 //!
 //! `maxmemory` counts both, but only the primary of a slot evicts its keys. So each node compares how full its own
-//! slots and the followed ones are:
+//! slots and the replica slots are:
 //!
 //! - If its own are fuller, it evicts at the limit as ever, and also for replicas that ask for it
 //!   ([`Keyspace::add_pressure`]).
@@ -58,7 +58,7 @@ impl Keyspace {
         self.roles.expiry_delay_ms.store(delay_ms, Ordering::Relaxed);
     }
 
-    /// Compares the fill of the node's own slots with that of the followed ones, and drops the requests of
+    /// Compares the fill of the node's own slots with that of the replica slots, and drops the requests of
     /// replicas. Call it from one thread, a few times per second.
     pub fn balance_roles(&self) {
         self.roles.pressure.store(0, Ordering::Relaxed);
@@ -76,15 +76,15 @@ impl Keyspace {
                 all_entries += db.table.index.entries() as u64;
                 copied_entries += db.observers.hidden_counts().0 as u64;
             }
-            match shard.existing_db(MIGRATION_DB).filter(|db| db.observers.follows_any()) {
+            match shard.existing_db(MIGRATION_DB).filter(|db| db.observers.has_replica_slots()) {
                 Some(db) if number < self.shard_map().hash_shards() => {
-                    let followed = db.observers.followed_slots();
+                    let replica_slots = db.observers.replica_slots();
                     let stubs = &db.table.stubs;
                     copies.add(
-                        db.observers.hidden_counts().0.saturating_sub(stubs.followed_values as usize),
-                        followed,
+                        db.observers.hidden_counts().0.saturating_sub(stubs.replica_values as usize),
+                        replica_slots,
                     );
-                    let own_slots = db.table.index.occupied_slots().saturating_sub(followed);
+                    let own_slots = db.table.index.occupied_slots().saturating_sub(replica_slots);
                     own.add(db.entries().saturating_sub(stubs.own_values() as usize), own_slots);
                 }
                 // A database is no sample of the keys, so its copy takes no part in the comparison.
@@ -130,7 +130,7 @@ impl Keyspace {
     }
 
     /// Ends a restore, if one has begun, and reduces the reserve to the memory that is still free. Call it once the
-    /// node follows its slots again: without copies, it tolerates no excess.
+    /// node has its replica slots again: without copies, it tolerates no excess.
     pub fn end_restore(&self) {
         if self.is_restoring() {
             let limit_bytes = self.limit_bytes();
@@ -155,7 +155,7 @@ impl Keyspace {
         self.can_spill_for(bytes)
     }
 
-    /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
+    /// Bytes above the limit that the primaries of the replica slots should free. A replica reports them to each
     /// of its primaries, at least ten times per second while there are any.
     pub fn pressure_bytes(&self) -> u64 {
         let has_own_keys = self.roles.has_own_keys.load(Ordering::Relaxed);
@@ -207,7 +207,7 @@ impl Keyspace {
         }
     }
 
-    /// Whether this node follows slots.
+    /// Whether this node has replica slots.
     pub(crate) fn has_copies(&self) -> bool {
         self.roles.has_copies()
     }
@@ -254,13 +254,13 @@ mod tests {
     const FULL_BYTES: u64 = LIMIT_BYTES + LIMIT_BYTES / 128;
     const DELAY_MS: u64 = 2000;
 
-    /// A node with one shard, which follows the slots with even numbers.
+    /// A node with one shard, which is a replica of the slots with even numbers.
     fn replica(policy: Policy) -> Keyspace {
         let keyspace = Keyspace::new(ShardMap::seeded(0, 1), policy, LIMIT_BYTES, 1, NOW_MS);
         keyspace.set_expiry_delay_ms(DELAY_MS);
         for slot in keyspace.shard_map().local_slots().step_by(2) {
             SlotRole::new(keyspace.lock(0).db(0), slot).hide();
-            SlotRole::new(keyspace.lock(0).db(0), slot).set_followed(true);
+            SlotRole::new(keyspace.lock(0).db(0), slot).set_replica(true);
         }
         keyspace.maintain(0, NOW_MS, false);
         keyspace
@@ -285,7 +285,7 @@ mod tests {
         }
     }
 
-    /// Number of the node's own entries and of the followed ones.
+    /// Number of the node's own entries and of those in replica slots.
     fn entries(keyspace: &Keyspace) -> (usize, usize) {
         let mut shard = keyspace.lock(0);
         shard.db(0).validate();
@@ -313,7 +313,7 @@ mod tests {
         let name = (0..5000).map(|number: u64| number.to_string());
         let mut names = name
             .filter(|name| keyspace.shard_map().key(name.as_bytes()).hashed.slot.index().is_multiple_of(2));
-        let name = names.next().expect("a followed key");
+        let name = names.next().expect("a key of a replica slot");
         let key = keyspace.shard_map().key(name.as_bytes());
         SlotRole::new(keyspace.lock(0).db(0), key.hashed.slot).show();
         assert!(keyspace.lock(0).db(0).peek(&key).is_some());
@@ -338,14 +338,14 @@ mod tests {
         for _ in 0..100 {
             keyspace.evict_for(0, 0).expect("the node has keys of its own");
         }
-        let (left, followed) = entries(&keyspace);
-        assert!(left < own && followed == copies && !keyspace.is_over_limit());
+        let (left, replicated) = entries(&keyspace);
+        assert!(left < own && replicated == copies && !keyspace.is_over_limit());
 
         // It evicts for its replicas, too, but not more than they ask for.
         keyspace.add_pressure(100_000);
         maintain(&keyspace, NOW_MS);
-        let (less, followed) = entries(&keyspace);
-        assert!((500..2000).contains(&(left - less)) && followed == copies, "{left}, then {less}");
+        let (less, replicated) = entries(&keyspace);
+        assert!((500..2000).contains(&(left - less)) && replicated == copies, "{left}, then {less}");
     }
 
     #[test]
@@ -368,8 +368,8 @@ mod tests {
         for _ in 0..100 {
             keyspace.evict_for_import(0, 1000).expect("the node has keys of its own");
         }
-        let (left, followed) = entries(&keyspace);
-        assert!(left < own && followed == copies);
+        let (left, replicated) = entries(&keyspace);
+        assert!(left < own && replicated == copies);
         assert!(!is_tight());
     }
 
@@ -397,11 +397,11 @@ mod tests {
     }
 
     #[test]
-    fn the_excess_is_tolerated_as_long_as_a_slot_is_followed() {
+    fn the_excess_is_tolerated_as_long_as_there_is_a_replica_slot() {
         let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, LIMIT_BYTES, 1, NOW_MS);
         fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > FULL_BYTES);
         let slot = slot_of(b"key");
-        keyspace.follow_slot(slot, true);
+        keyspace.set_replica_slot(slot, true);
         assert!(keyspace.evict_for_import(0, 1000).is_ok());
         keyspace.show_slot(slot);
         keyspace.balance_roles();
@@ -423,7 +423,7 @@ mod tests {
             );
         }
         maintain(&keyspace, NOW_MS);
-        keyspace.follow_slot(slot_of(b"key"), true);
+        keyspace.set_replica_slot(slot_of(b"key"), true);
         keyspace.end_restore();
         maintain(&keyspace, NOW_MS);
         assert_eq!(keyspace.removals().evicted, 0);

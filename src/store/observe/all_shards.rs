@@ -4,21 +4,21 @@ use crate::keyspace::Keyspace;
 use crate::transfer::dirty_keys::MIGRATION_DB;
 use larder_base::slot::Slot;
 
-/// Memory for the leases of a database, shared equally by the shards.
-const LEASES_BYTES_MAX: usize = 8 << 20;
-/// Leases are not evicted, so a database has at most this part of `maxmemory` for them: all 16 have a quarter.
+/// Memory for the fill leases of a database, shared equally by the shards.
+const FILL_LEASES_BYTES_MAX: usize = 8 << 20;
+/// Fill leases are not evicted, so a database has at most this part of `maxmemory` for them: all 16 have a quarter.
 const MAXMEMORY_PARTS: u64 = 64;
 
 impl Keyspace {
-    /// Memory for the leases of one database.
+    /// Memory for the fill leases of one database.
     pub fn fill_leases_bytes_max(&self) -> usize {
         match self.limit_bytes() {
-            0 => LEASES_BYTES_MAX,
-            limit_bytes => LEASES_BYTES_MAX.min((limit_bytes / MAXMEMORY_PARTS) as usize),
+            0 => FILL_LEASES_BYTES_MAX,
+            limit_bytes => FILL_LEASES_BYTES_MAX.min((limit_bytes / MAXMEMORY_PARTS) as usize),
         }
     }
 
-    /// Forgets the leases of slots that leave this node. A slot may return, and this node does not see the deletions in
+    /// Forgets the fill leases of slots that leave this node. A slot may return, and this node does not see the deletions in
     /// between.
     pub fn forget_fill_leases(&self, is_lost: impl Fn(Slot) -> bool) {
         for number in 0..self.shards() {

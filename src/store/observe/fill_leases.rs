@@ -1,12 +1,12 @@
 //! The fill leases of one database in one shard: for each key, the client that loads its value from the source.
 //!
-//! GETLEASE and GUARD open leases, and `command::cache` decides what they mean for a reply. This table sees to it that
-//! each write or deletion of the key ends the lease. Expiry and eviction do not, because they say nothing about the
-//! source. The table exists only while it has leases, counts as used memory, and is not replicated.
+//! GETLEASE and GUARD open fill leases, and `command::cache` decides what they mean for a reply. This table sees to it that
+//! each write or deletion of the key ends the fill lease. Expiry and eviction do not, because they say nothing about the
+//! source. The table exists only while it has fill leases, counts as used memory, and is not replicated.
 //!
-//! A lease stays in the table for a while after its end, because GUARD learns from the requests that follow.
+//! A fill lease stays in the table for a while after its end, because GUARD learns from the requests that follow.
 //!
-//! Bounds: `FillLeases::open` for the leases, and `PURGED_TAGS_MAX`. To forget a lease is safe: a fill with its token
+//! Bounds: `FillLeases::open` for the fill leases, and `PURGED_TAGS_MAX`. To forget a fill lease is safe: a fill with its token
 //! is refused, and no reader waits for it.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -14,17 +14,17 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 
-/// Memory of a lease beyond the bytes of its key, with the slack of the maps.
-const LEASE_BYTES: usize = 320;
+/// Memory of a fill lease beyond the bytes of its key, with the slack of the maps.
+const FILL_LEASE_BYTES: usize = 320;
 /// A share may have this part of the table's memory even if the others leave none.
 const SHARE_PARTS_MAX: usize = 16;
-/// The oldest leases of a full share among which a connection looks for one of its own to give up.
-const SEARCHED_LEASES_MAX: usize = 64;
-/// Purged tags that a table remembers. Fills with tags are refused if their lease is older than all of them.
+/// The oldest fill leases of a full share among which a connection looks for one of its own to give up.
+const SEARCHED_FILL_LEASES_MAX: usize = 64;
+/// Purged tags that a table remembers. Fills with tags are refused if their fill lease is older than all of them.
 const PURGED_TAGS_MAX: usize = 4096;
-/// Time for which a lease without a fill is remembered after its end.
+/// Time for which a fill lease without a fill is remembered after its end.
 const UNFILLED_MEMORY_MS: u64 = 10_000;
-/// Leases of a share that one slice of maintenance removes.
+/// Fill leases of a share that one slice of maintenance removes.
 const FORGOTTEN_PER_SLICE: usize = 64;
 
 /// The connection of a client, also if it ends at the gateway of another node.
@@ -57,7 +57,7 @@ impl Period {
     }
 }
 
-/// The way in which a client got its lease.
+/// The way in which a client got its fill lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
     /// GETLEASE has returned this random number, which the fill must present.
@@ -68,9 +68,9 @@ pub enum Grant {
     EarlyRefresh,
 }
 
-/// The parts of a lease that stay as they were at its start.
+/// The parts of a fill lease that stay as they were at its start.
 #[derive(Clone, Copy, Debug)]
-pub struct LeaseTerms {
+pub struct FillLeaseTerms {
     pub grant: Grant,
     pub holder: ConnectionId,
     /// Identifies the holder's user.
@@ -81,8 +81,8 @@ pub struct LeaseTerms {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LeaseState {
-    /// The key has not changed since the grant. The time of the lease may be over.
+enum FillLeaseState {
+    /// The key has not changed since the grant. The time of the fill lease may be over.
     Unfilled,
     /// Only plain writes have followed. Clients that have missed together all write, so each of these is a fill.
     Filled,
@@ -98,17 +98,17 @@ pub enum Evidence {
     SecondMiss,
     /// After that, this connection has filled the key soon enough for a waiting reader.
     FilledBy(ConnectionId),
-    /// GUARD has learned from this lease. Each lease counts once.
+    /// GUARD has learned from this fill lease. Each one counts once.
     Used,
 }
 
-/// The last lease of a key.
+/// The last fill lease of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct FillLease {
-    pub terms: LeaseTerms,
+    pub terms: FillLeaseTerms,
     /// As the period of the terms, for the last client that has missed the key. Those that do not wait load it, too.
     pub last_load: Period,
-    /// Unix ms since which the key has been loaded. A slow load outlasts several leases.
+    /// Unix ms since which the key has been loaded. A slow load outlasts several fill leases.
     pub loading_since_ms: u64,
     pub evidence: Evidence,
     /// Number of readers under GUARD that have begun to wait, and the sum of their times of arrival after the start.
@@ -116,33 +116,33 @@ pub struct FillLease {
     pub arrivals_ms: u64,
     /// Those of them whose wait has ended.
     pub ended_waiters: u64,
-    state: LeaseState,
-    /// Position among the leases and purged tags of the table.
+    state: FillLeaseState,
+    /// Position among the fill leases and purged tags of the table.
     serial: u64,
 }
 
 impl FillLease {
     /// Whether the holder may still fill the key, and no other client should load it.
     pub fn is_open(&self, now_ms: u64) -> bool {
-        self.state == LeaseState::Unfilled && self.terms.period.lasts(now_ms)
+        self.state == FillLeaseState::Unfilled && self.terms.period.lasts(now_ms)
     }
 
-    /// Whether a miss has opened the lease, and the key has not changed since. The time of the lease may be over.
+    /// Whether a miss has opened the fill lease, and the key has not changed since. The time of the fill lease may be over.
     pub fn is_unfilled_miss(&self) -> bool {
-        self.terms.grant == Grant::Miss && self.state == LeaseState::Unfilled
+        self.terms.grant == Grant::Miss && self.state == FillLeaseState::Unfilled
     }
 
     /// Whether a write without a token is a fill.
     pub fn accepts_plain_fill(&self, now_ms: u64) -> bool {
-        !self.share().has_tokens && self.state != LeaseState::Ended && self.last_load.lasts(now_ms)
+        !self.share().has_tokens && self.state != FillLeaseState::Ended && self.last_load.lasts(now_ms)
     }
 
-    /// Records that the write which has just ended the lease was a plain fill. Further ones may follow.
+    /// Records that the write which has just ended the fill lease was a plain fill. Further ones may follow.
     pub fn record_plain_fill(&mut self) {
-        self.state = LeaseState::Filled;
+        self.state = FillLeaseState::Filled;
     }
 
-    /// Whether the lease still matters. The table may keep one for longer.
+    /// Whether the fill lease still matters. The table may keep one for longer.
     pub fn is_remembered(&self, now_ms: u64) -> bool {
         let memory_ms = if self.is_unfilled_miss() { UNFILLED_MEMORY_MS } else { 0 };
         Period { length_ms: self.last_load.length_ms + memory_ms, ..self.last_load }.lasts(now_ms)
@@ -153,7 +153,7 @@ impl FillLease {
     }
 }
 
-/// The leases that may displace each other: those of one user, either with a token or without.
+/// The fill leases that may displace each other: those of one user, either with a token or without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ShareId {
     user: u64,
@@ -166,7 +166,7 @@ struct Share {
     bytes: usize,
 }
 
-/// A tag that was purged while the table had leases.
+/// A tag that was purged while the table had fill leases.
 #[derive(Clone, Copy, Debug)]
 struct PurgedTag {
     serial: u64,
@@ -183,7 +183,7 @@ pub(super) struct FillLeases {
     /// Memory of all shares.
     bytes: usize,
     last_serial: u64,
-    /// Oldest first. The tags of a value are unknown until its fill, so a purge cannot find the leases that it revokes.
+    /// Oldest first. The tags of a value are unknown until its fill, so a purge cannot find the fill leases that it revokes.
     purged_tags: VecDeque<PurgedTag>,
     /// Serial of the last tag that `purged_tags` has dropped.
     dropped_tag_serial: u64,
@@ -210,13 +210,13 @@ impl FillLeases {
         self.by_key.keys().filter(|key| matches(key)).cloned().collect()
     }
 
-    /// Opens a lease, which replaces the last one of the key.
+    /// Opens a fill lease, which replaces the last one of the key.
     ///
     /// A share may have as much memory as is still free of `bytes_max`, so a flood leaves half of it to others. Beyond
-    /// that, a new lease displaces old ones of its own share, and never those of another.
-    pub(super) fn open(&mut self, key: &[u8], terms: LeaseTerms, bytes_max: usize) -> &mut FillLease {
+    /// that, a new fill lease displaces old ones of its own share, and never those of another.
+    pub(super) fn open(&mut self, key: &[u8], terms: FillLeaseTerms, bytes_max: usize) -> &mut FillLease {
         self.remove(key);
-        let lease = FillLease {
+        let fill_lease = FillLease {
             terms,
             last_load: terms.period,
             loading_since_ms: terms.period.start_ms,
@@ -224,33 +224,34 @@ impl FillLeases {
             waiters: 0,
             arrivals_ms: 0,
             ended_waiters: 0,
-            state: LeaseState::Unfilled,
+            state: FillLeaseState::Unfilled,
             serial: self.next_serial(),
         };
-        while let Some(displaced) = self.displaced_by(&lease, bytes_max) {
+        while let Some(displaced) = self.displaced_by(&fill_lease, bytes_max) {
             self.remove(&displaced);
         }
         let key = Arc::<[u8]>::from(key);
-        let share = self.shares.entry(lease.share()).or_default();
-        share.by_serial.insert(lease.serial, Arc::clone(&key));
-        share.bytes += LEASE_BYTES + key.len();
-        self.bytes += LEASE_BYTES + key.len();
-        self.by_key.entry(key).or_insert(lease)
+        let share = self.shares.entry(fill_lease.share()).or_default();
+        share.by_serial.insert(fill_lease.serial, Arc::clone(&key));
+        share.bytes += FILL_LEASE_BYTES + key.len();
+        self.bytes += FILL_LEASE_BYTES + key.len();
+        self.by_key.entry(key).or_insert(fill_lease)
     }
 
-    /// The key of a lease that must go before a new one is added, if there is one.
+    /// The key of a fill lease that must go before a new one is added, if there is one.
     fn displaced_by(&self, new: &FillLease, bytes_max: usize) -> Option<Arc<[u8]>> {
         let allowed_bytes = bytes_max.saturating_sub(self.bytes).max(bytes_max / SHARE_PARTS_MAX);
         let share = self.shares.get(&new.share()).filter(|share| share.bytes >= allowed_bytes)?;
         // Many applications have only one user, so a connection that floods the table pays for that itself.
-        let mut oldest = share.by_serial.values().take(SEARCHED_LEASES_MAX);
+        let mut oldest = share.by_serial.values().take(SEARCHED_FILL_LEASES_MAX);
         let own = oldest.find(|key| self.get(key).is_some_and(|old| old.terms.holder == new.terms.holder));
         own.or(share.by_serial.values().next()).cloned()
     }
 
-    /// Removes some of the leases that no longer matter. Returns whether there may be more.
+    /// Removes some of the fill leases that no longer matter. Returns whether there may be more.
     pub(super) fn forget_slice(&mut self, now_ms: u64) -> bool {
-        let is_old = |key: &&Arc<[u8]>| self.get(key).is_some_and(|lease| !lease.is_remembered(now_ms));
+        let is_old =
+            |key: &&Arc<[u8]>| self.get(key).is_some_and(|fill_lease| !fill_lease.is_remembered(now_ms));
         let mut forgotten = Vec::new();
         for share in self.shares.values() {
             forgotten.extend(share.by_serial.values().take(FORGOTTEN_PER_SLICE).take_while(is_old).cloned());
@@ -261,10 +262,10 @@ impl FillLeases {
         forgotten.len() >= FORGOTTEN_PER_SLICE
     }
 
-    /// Ends a lease, and forgets it unless readers have waited for it.
+    /// Ends a fill lease, and forgets it unless readers have waited for it.
     pub(super) fn close(&mut self, key: &[u8]) {
         self.end(key);
-        if self.get(key).is_some_and(|lease| lease.waiters == 0) {
+        if self.get(key).is_some_and(|fill_lease| fill_lease.waiters == 0) {
             self.remove(key);
         }
     }
@@ -279,24 +280,24 @@ impl FillLeases {
         self.purged_tags.push_back(PurgedTag { serial, hash });
     }
 
-    /// Whether the tag with this hash may have been purged since a lease was opened.
-    pub(super) fn is_purged_since(&self, lease: &FillLease, hash: u64) -> bool {
-        let mut later = self.purged_tags.iter().rev().take_while(|purged| purged.serial > lease.serial);
-        self.dropped_tag_serial > lease.serial || later.any(|purged| purged.hash == hash)
+    /// Whether the tag with this hash may have been purged since a fill lease was opened.
+    pub(super) fn is_purged_since(&self, fill_lease: &FillLease, hash: u64) -> bool {
+        let mut later = self.purged_tags.iter().rev().take_while(|purged| purged.serial > fill_lease.serial);
+        self.dropped_tag_serial > fill_lease.serial || later.any(|purged| purged.hash == hash)
     }
 
-    /// Ends the lease of a key that is written or deleted. Returns whether the key has one.
+    /// Ends the fill lease of a key that is written or deleted. Returns whether the key has one.
     #[inline(never)]
     pub(super) fn end(&mut self, key: &[u8]) -> bool {
-        let Some(lease) = self.by_key.get_mut(key) else { return false };
-        lease.state = LeaseState::Ended;
+        let Some(fill_lease) = self.by_key.get_mut(key) else { return false };
+        fill_lease.state = FillLeaseState::Ended;
         true
     }
 
-    /// Ends all leases, because the database was replaced.
+    /// Ends all fill leases, because the database was replaced.
     pub(super) fn end_all(&mut self) {
-        for lease in self.by_key.values_mut() {
-            lease.state = LeaseState::Ended;
+        for fill_lease in self.by_key.values_mut() {
+            fill_lease.state = FillLeaseState::Ended;
         }
     }
 
@@ -306,13 +307,13 @@ impl FillLeases {
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        let Some(lease) = self.by_key.remove(key) else { return };
-        let Some(share) = self.shares.get_mut(&lease.share()) else { return };
-        share.by_serial.remove(&lease.serial);
-        share.bytes -= LEASE_BYTES + key.len();
-        self.bytes -= LEASE_BYTES + key.len();
+        let Some(fill_lease) = self.by_key.remove(key) else { return };
+        let Some(share) = self.shares.get_mut(&fill_lease.share()) else { return };
+        share.by_serial.remove(&fill_lease.serial);
+        share.bytes -= FILL_LEASE_BYTES + key.len();
+        self.bytes -= FILL_LEASE_BYTES + key.len();
         if share.by_serial.is_empty() {
-            self.shares.remove(&lease.share());
+            self.shares.remove(&fill_lease.share());
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Opens, ends and forgets the [fill leases](super::fill_leases) of a database, and wakes the clients that wait for them.
 
 use crate::key::ShardMap;
-use crate::observe::fill_leases::{FillLease, FillLeases, LeaseTerms};
+use crate::observe::fill_leases::{FillLease, FillLeaseTerms, FillLeases};
 use crate::observe::registry::ObserverRegistry;
 
-/// Longest key that can have a lease.
-pub const LEASED_KEY_BYTES_MAX: usize = 16 * 1024;
+/// Longest key that can have a fill lease.
+pub const FILL_LEASE_KEY_BYTES_MAX: usize = 16 * 1024;
 
 /// The fill leases of a database, borrowed for a change.
 #[derive(Debug)]
@@ -24,15 +24,15 @@ impl<'a> FillRegistry<'a> {
         Some(table)
     }
 
-    /// The last lease of a key, which may have ended. Its terms must stay.
+    /// The last fill lease of a key, which may have ended. Its terms must stay.
     pub fn get_mut(self, key: &[u8]) -> Option<&'a mut FillLease> {
         self.observers.get_mut()?.fill_leases.as_mut()?.get_mut(key)
     }
 
-    /// Opens a lease, which replaces the last one of the key. A key above [`LEASED_KEY_BYTES_MAX`] gets none.
+    /// Opens a fill lease, which replaces the last one of the key. A key above [`FILL_LEASE_KEY_BYTES_MAX`] gets none.
     /// `bytes_max` is `Keyspace::fill_leases_bytes_max`.
-    pub fn open(self, key: &[u8], terms: LeaseTerms, bytes_max: usize) -> Option<&'a mut FillLease> {
-        if key.len() > LEASED_KEY_BYTES_MAX {
+    pub fn open(self, key: &[u8], terms: FillLeaseTerms, bytes_max: usize) -> Option<&'a mut FillLease> {
+        if key.len() > FILL_LEASE_KEY_BYTES_MAX {
             return None;
         }
         *self.has_changed = true;
@@ -40,7 +40,7 @@ impl<'a> FillRegistry<'a> {
         Some(self.observers.activate().fill_leases.get_or_insert_default().open(key, terms, bytes_max))
     }
 
-    /// Revokes the lease of a key that a client deletes.
+    /// Revokes the fill lease of a key that a client deletes.
     #[inline]
     pub(crate) fn revoke_key(&mut self, key: &[u8]) {
         if let Some(table) = self.table()
@@ -50,7 +50,7 @@ impl<'a> FillRegistry<'a> {
         }
     }
 
-    /// Ends a lease whose holder has returned its token.
+    /// Ends a fill lease whose holder has returned its token.
     pub fn close(&mut self, key: &[u8]) {
         if let Some(table) = self.table() {
             table.close(key);
@@ -58,7 +58,7 @@ impl<'a> FillRegistry<'a> {
         }
     }
 
-    /// Revokes the leases of the keys that `matches` accepts, as their deletion would.
+    /// Revokes the fill leases of the keys that `matches` accepts, as their deletion would.
     pub fn revoke(&mut self, matches: impl Fn(&[u8]) -> bool) {
         let Some(table) = self.table() else { return };
         let keys = table.keys_where(matches);
@@ -70,7 +70,7 @@ impl<'a> FillRegistry<'a> {
         }
     }
 
-    /// Makes the present leases refuse a value with this tag.
+    /// Records the purge of a tag, so that the holders of all open fill leases cannot fill their keys with a value that has it.
     pub(crate) fn revoke_tagged(&mut self, tag: &[u8]) {
         let hash = self.shard_map.hash(tag);
         if let Some(table) = self.table() {
@@ -78,13 +78,13 @@ impl<'a> FillRegistry<'a> {
         }
     }
 
-    /// Whether a tag may have been purged since a lease of this database was opened.
-    pub fn is_purged_since(&self, lease: &FillLease, tag: &[u8]) -> bool {
+    /// Whether a tag may have been purged since a fill lease of this database was opened.
+    pub fn is_purged_since(&self, fill_lease: &FillLease, tag: &[u8]) -> bool {
         let table = self.observers.get().and_then(|observers| observers.fill_leases.as_ref());
-        table.is_none_or(|table| table.is_purged_since(lease, self.shard_map.hash(tag)))
+        table.is_none_or(|table| table.is_purged_since(fill_lease, self.shard_map.hash(tag)))
     }
 
-    /// Removes some of the leases that no longer matter, and the table with its last one. Returns whether there may be
+    /// Removes some of the fill leases that no longer matter, and the table with its last one. Returns whether there may be
     /// more.
     pub(crate) fn forget_slice(&mut self, now_ms: u64) -> bool {
         let Some(table) = self.table() else { return false };

@@ -10,10 +10,10 @@
 //! change        a change of a key
 //! events        keyspace events that only the store can detect
 //! invalidation  names of modified keys, for client-side caching
-//! fill_leases   the clients that load missing keys; a change ends their leases
-//! fill_registry opens, revokes and forgets these leases
+//! fill_leases   the clients that load missing keys; a change ends their fill leases
+//! fill_registry opens, revokes and forgets these fill leases
 //! recent_misses the keys that were missed lately, which show stampedes
-//! all_shards    the bound on the leases, and slots that leave this node
+//! all_shards    the bound on the fill leases, and slots that leave this node
 //! delivery      hands events and modified keys to commands and background tasks
 //! ```
 

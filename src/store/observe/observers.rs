@@ -28,7 +28,7 @@ use crate::transfer::log::ReplicationLog;
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
 /// Bit of a slot's flags: this node is a replica of the slot. Only hidden slots have it.
-pub(super) const FOLLOWED: u8 = 1 << 5;
+pub(super) const REPLICA: u8 = 1 << 5;
 /// Bit of a slot's flags: the slot is being handed over. An eviction would make its copies differ.
 pub(super) const PAUSED: u8 = 1 << 4;
 /// The lower bits of a slot's flags: the number of its dirty-key set plus one, or 0.
@@ -81,7 +81,7 @@ pub(crate) struct Observers {
     pub(super) hidden_entries: usize,
     pub(super) hidden_with_ttl: usize,
     /// Number of slots of which this node is a replica.
-    pub(super) followed_slots: usize,
+    pub(super) replica_slots: usize,
     /// `None` if no other node is a replica of these slots.
     pub(crate) log: Option<Box<ReplicationLog>>,
     /// The slot that a snapshot has saved in part.
@@ -124,8 +124,8 @@ impl Observers {
             .map(|set| set.bytes())
             .sum::<usize>();
         let log = self.log.as_ref().map_or(0, |log| log.bytes());
-        let leases = self.fill_leases.as_ref().map_or(0, |leases| leases.bytes());
-        self.slot_flags.capacity() + sets + log + leases + self.observed_bytes
+        let fill_leases = self.fill_leases.as_ref().map_or(0, |fill_leases| fill_leases.bytes());
+        self.slot_flags.capacity() + sets + log + fill_leases + self.observed_bytes
     }
 
     /// Makes the clients that block on a key run their commands again.
@@ -189,10 +189,10 @@ impl Observers {
         let &Change { slot, key, before, after, cause, .. } = change;
         self.wake_blocked(key);
         // Expiry and eviction say nothing about the source of the value, so a fill remains valid.
-        if let Some(leases) = &mut self.fill_leases
+        if let Some(fill_leases) = &mut self.fill_leases
             && cause == Cause::Write
         {
-            leases.end(key);
+            fill_leases.end(key);
         }
         let flags = self.flags_of(slot);
         // The owner of a hidden slot publishes its events.

@@ -12,7 +12,7 @@ use crate::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::observe::fill_leases::FillLease;
 use crate::observe::invalidation::ModifiedKeys;
 use crate::observe::observers::{
-    DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, Watcher,
+    DIRTY_KEY_SET, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, REPLICA, Watcher,
 };
 use crate::table::EntryTable;
 use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
@@ -87,7 +87,7 @@ impl ObserverRegistry {
         self.release_if_idle();
     }
 
-    /// The last lease of a key, which may have ended.
+    /// The last fill lease of a key, which may have ended.
     #[inline]
     pub fn fill_lease(&self, key: &[u8]) -> Option<&FillLease> {
         self.get()?.fill_leases.as_ref()?.get(key)
@@ -251,8 +251,8 @@ impl ObserverRegistry {
         for set in taken.dirty_keys.iter_mut().chain([&mut taken.changed_keys]).flatten() {
             if empty { set.mark_flushed() } else { set.mark_replaced() }
         }
-        if let Some(leases) = &mut taken.fill_leases {
-            leases.end_all();
+        if let Some(fill_leases) = &mut taken.fill_leases {
+            fill_leases.end_all();
         }
         if let Some(open) = &mut taken.open_slot {
             open.is_broken = true;
@@ -358,9 +358,9 @@ impl ObserverRegistry {
         }
     }
 
-    /// Shows a hidden slot that is not followed and has this number of entries.
+    /// Shows a hidden slot that is not a replica slot and has this number of entries.
     pub(crate) fn show_slot(&mut self, slot: LocalSlot, entries: usize) {
-        debug_assert!(!self.is_followed(slot), "a replica does not show its slots");
+        debug_assert!(!self.is_replica_slot(slot), "a replica does not show its slots");
         let Some(observers) = &mut self.active else { return };
         if let Some(with_ttl) = observers.hidden.remove(&slot) {
             observers.slot_flags[slot.index()] &= !HIDDEN;
@@ -377,38 +377,38 @@ impl ObserverRegistry {
     }
 
     /// Changes whether this node is a replica of a hidden slot, in a shard with `slot_count` slots.
-    pub(crate) fn toggle_followed(&mut self, slot: LocalSlot, slot_count: usize) {
+    pub(crate) fn toggle_replica(&mut self, slot: LocalSlot, slot_count: usize) {
         let observers = self.activate();
-        *observers.flags_mut(slot, slot_count) ^= FOLLOWED;
-        if observers.flags_of(slot) & FOLLOWED != 0 {
-            observers.followed_slots += 1;
+        *observers.flags_mut(slot, slot_count) ^= REPLICA;
+        if observers.flags_of(slot) & REPLICA != 0 {
+            observers.replica_slots += 1;
         } else {
-            observers.followed_slots -= 1;
+            observers.replica_slots -= 1;
         }
     }
 
     /// Whether this node is a replica of a slot.
     #[inline]
-    pub(crate) fn is_followed(&self, slot: LocalSlot) -> bool {
-        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & FOLLOWED != 0)
+    pub(crate) fn is_replica_slot(&self, slot: LocalSlot) -> bool {
+        self.active.as_ref().is_some_and(|observers| observers.flags_of(slot) & REPLICA != 0)
     }
 
-    /// Whether an entry is in a followed slot. The slot is computed only if this node follows any.
+    /// Whether an entry is in a replica slot. The slot is computed only if this node has any.
     #[inline]
-    pub(crate) fn follows_entry(&self, table: &EntryTable, handle: Handle) -> bool {
-        self.follows_any() && self.is_followed(table.slot(handle))
+    pub(crate) fn is_replica_entry(&self, table: &EntryTable, handle: Handle) -> bool {
+        self.has_replica_slots() && self.is_replica_slot(table.slot(handle))
     }
 
     /// Whether this node is a replica of any slot.
     #[inline]
-    pub fn follows_any(&self) -> bool {
-        self.followed_slots() > 0
+    pub fn has_replica_slots(&self) -> bool {
+        self.replica_slots() > 0
     }
 
     /// Number of slots of which this node is a replica.
     #[inline]
-    pub(crate) fn followed_slots(&self) -> usize {
-        self.active.as_ref().map_or(0, |observers| observers.followed_slots)
+    pub(crate) fn replica_slots(&self) -> usize {
+        self.active.as_ref().map_or(0, |observers| observers.replica_slots)
     }
 
     /// Whether a slot in this range is hidden.
@@ -457,11 +457,11 @@ impl ObserverRegistry {
         let names = names.map(|key| OBSERVED_KEY_BYTES + key.len()).sum::<usize>();
         assert_eq!(observers.observed_bytes, names + flags);
         let hidden = |slot| observers.hidden.contains_key(&slot);
-        let followed = observers.slot_flags.iter().filter(|&flags| flags & FOLLOWED != 0).count();
-        assert_eq!(observers.followed_slots, followed);
+        let replica_slots = observers.slot_flags.iter().filter(|&flags| flags & REPLICA != 0).count();
+        assert_eq!(observers.replica_slots, replica_slots);
         for (slot, flags) in table.shard_map.local_slots().zip(&observers.slot_flags) {
             assert_eq!(flags & HIDDEN != 0, hidden(slot));
-            assert!(flags & FOLLOWED == 0 || hidden(slot));
+            assert!(flags & REPLICA == 0 || hidden(slot));
             let set = usize::from(flags & DIRTY_KEY_SET).checked_sub(1);
             assert!(set.is_none_or(|set| observers.dirty_keys[set].is_some()));
         }

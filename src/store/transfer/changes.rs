@@ -1,5 +1,5 @@
 //! Changes on their way into the replication log of their database, and the encoding of listed keys when a block
-//! is sealed.
+//! is sealed. A *listed key* is a changed key that the log has only by name until then.
 //!
 //! Order: at a replica, the encoded changes of a block come first, then the listed keys in their latest state. So
 //! a key that is listed as a whole needs no other records, and a collection with a tracker only those of its

@@ -598,7 +598,7 @@ impl<'a> HiddenKey<'a> {
             Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms) != Freshness::Expired
         };
         // The next change from a primary may prolong the TTL, so a replica removes expired keys late.
-        let live = imported.filter(|entry| is_live(entry) || db.observers.is_followed(key.hashed.slot));
+        let live = imported.filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot));
         let Some(ImportedEntry { meta, attributes, value }) = live else {
             if let Some(found) = found {
                 db.remove(key.hashed, found);

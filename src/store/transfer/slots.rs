@@ -29,10 +29,10 @@ impl<'a> SlotRole<'a> {
         db.observers.hide_slot(&db.table, self.slot, db.expiry.entries());
     }
 
-    /// Shows the slot, in O(1). It is no longer followed.
+    /// Shows the slot, in O(1). It is no longer a replica slot.
     pub(crate) fn show(&mut self) {
         if self.db.observers.is_hidden(self.slot) {
-            self.set_followed(false);
+            self.set_replica(false);
             let entries = self.db.table.index.slot_len(self.slot);
             self.db.observers_mut().show_slot(self.slot, entries);
         }
@@ -40,15 +40,15 @@ impl<'a> SlotRole<'a> {
 
     /// Sets whether this node is a replica of the hidden slot, whose keys only the primary then evicts. The queue
     /// rebuild updates the eviction queues.
-    pub fn set_followed(&mut self, is_followed: bool) {
+    pub fn set_replica(&mut self, is_replica: bool) {
         let db = &mut *self.db;
         debug_assert!(db.observers.is_hidden(self.slot), "a replica does not show its slots");
-        if db.observers.is_followed(self.slot) == is_followed {
+        if db.observers.is_replica_slot(self.slot) == is_replica {
             return;
         }
         let slot_count = db.table.shard_map.slots_per_shard();
-        db.observers_mut().toggle_followed(self.slot, slot_count);
-        db.table.stubs.set_followed(self.slot, is_followed);
+        db.observers_mut().toggle_replica(self.slot, slot_count);
+        db.table.stubs.set_replica(self.slot, is_replica);
         if db.table.index.slot_len(self.slot) > 0 {
             db.eviction.queue_rebuild_block = Some(0);
         }
@@ -112,12 +112,12 @@ impl Keyspace {
     }
 
     /// Hides a slot, and sets whether only its primary evicts its keys.
-    pub fn follow_slot(&self, slot: Slot, is_followed: bool) {
+    pub fn set_replica_slot(&self, slot: Slot, is_replica: bool) {
         self.with_slot(slot, |db, local| {
             let mut role = SlotRole::new(db, local);
             role.hide();
-            role.set_followed(is_followed);
-            if is_followed {
+            role.set_replica(is_replica);
+            if is_replica {
                 self.roles.note_copies(self.shard_map().shard_of(slot));
             }
         });

@@ -16,7 +16,7 @@ use crate::{
     Options,
     client::{Client, Tally},
     random::Random,
-    report::{Table, mebibytes, title, verdict},
+    report::{Table, check_goal, mebibytes, title},
     server::{Probe, Server},
     system::{Kind, System},
     wire::Expiry,
@@ -44,7 +44,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     let systems =
         System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey, Kind::Memcached]));
     let mut table = Table::new(&["system", "peak RSS / limit", "RSS at end MB", "refused", "items", "SETs"]);
-    let mut verdicts = Vec::new();
+    let mut goals = Vec::new();
     for system in &systems {
         let server = Server::start(system, Some(LIMIT_BYTES), 0)?;
         let mut client = Client::connect(&server)?;
@@ -59,13 +59,13 @@ pub fn run(options: &Options) -> io::Result<()> {
             tally.stored.to_string(),
         ]);
         if system.kind == Kind::Larder {
-            verdicts.push(("peak of resident memory / maxmemory:", ratio, GOAL));
-            verdicts.push(("SETs refused:", (tally.out_of_memory + tally.other) as f64, 0.0));
+            goals.push(("peak of resident memory / maxmemory:", ratio, GOAL));
+            goals.push(("SETs refused:", (tally.out_of_memory + tally.other) as f64, 0.0));
         }
     }
     table.print();
-    for (what, measured, goal) in verdicts {
-        verdict(what, measured, goal);
+    for (what, measured, goal) in goals {
+        check_goal(what, measured, goal);
     }
     Ok(())
 }

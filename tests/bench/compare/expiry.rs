@@ -17,7 +17,7 @@ use crate::{
     client::Client,
     machine::{self, Usage},
     paced,
-    report::{Table, mebibytes, title, verdict},
+    report::{Table, check_goal, mebibytes, title},
     server::Server,
     system::{Kind, System},
     wire::Expiry,
@@ -57,7 +57,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey]));
     let header = ["system", "when", "p50 ms", "p99 ms", "p99.9 ms", "max ms", "gone after s", "RSS MB"];
     let mut table = Table::new(&header);
-    let mut verdicts = Vec::new();
+    let mut goals = Vec::new();
     let mut others: f64 = 0.0;
     for system in &systems {
         let (seen, watched) = storm(system, keys)?;
@@ -88,9 +88,9 @@ pub fn run(options: &Options) -> io::Result<()> {
         }
         if system.kind == Kind::Larder {
             let p999_ms = seen.after_us.value_at_quantile(0.999) as f64 / 1e3;
-            verdicts.push(("p99.9 of other traffic in ms:", p999_ms, P999_MS));
+            goals.push(("p99.9 of other traffic in ms:", p999_ms, P999_MS));
             let seconds = gone.unwrap_or(GIVE_UP.as_secs_f64());
-            verdicts.push((
+            goals.push((
                 "seconds from the start of the due second until all are gone:",
                 seconds,
                 GONE_SECONDS,
@@ -99,8 +99,8 @@ pub fn run(options: &Options) -> io::Result<()> {
     }
     table.print();
     machine::print_others(others);
-    for (what, measured, goal) in verdicts {
-        verdict(what, measured, goal);
+    for (what, measured, goal) in goals {
+        check_goal(what, measured, goal);
     }
     Ok(())
 }

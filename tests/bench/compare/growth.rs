@@ -9,7 +9,7 @@ use crate::{
     Options,
     client::{Client, FILL_BATCH, Value},
     machine::{self, Usage},
-    report::{Table, mebibytes, title, verdict},
+    report::{Table, check_goal, mebibytes, title},
     server::Server,
     system::{Kind, System},
     wire::Expiry,
@@ -66,7 +66,7 @@ pub fn run(options: &Options) -> io::Result<()> {
         println!("{name}, SETs by execution time, cumulative: {}\n", cumulative.join("  "));
     }
     if let Some(longest) = longest_us {
-        verdict("longest SET in microseconds:", longest, LONGEST_US);
+        check_goal("longest SET in microseconds:", longest, LONGEST_US);
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::{
     Options,
     client::{Client, FILL_BATCH, Tally},
     random::Random,
-    report::{Table, progress, title, verdict},
+    report::{Table, check_goal, progress, title},
     server::Server,
     system::{Kind, System},
     wire::{Expiry, KEY_BYTES},
@@ -64,7 +64,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     let mut header = vec!["bytes per key"];
     header.extend(systems.iter().map(|system| system.name));
     let mut table = Table::new(&header);
-    let mut verdicts = Vec::new();
+    let mut goals = Vec::new();
     for workload in &WORKLOADS {
         if !options.workloads.is_empty() && !options.workloads.iter().any(|name| name == workload.name) {
             continue;
@@ -78,14 +78,14 @@ pub fn run(options: &Options) -> io::Result<()> {
             cells.push(if is_range { format!("{least:.0} to {most:.0}") } else { format!("{most:.0}") });
             progress(&format!("{}: {} {overheads:.1?}", workload.name, system.name));
             if system.kind == Kind::Larder {
-                verdicts.push((workload, most));
+                goals.push((workload, most));
             }
         }
         table.row(cells);
     }
     table.print();
-    for (workload, most) in verdicts {
-        verdict(&format!("bytes per key, {}:", workload.label()), most, workload.goal);
+    for (workload, most) in goals {
+        check_goal(&format!("bytes per key, {}:", workload.label()), most, workload.goal);
     }
     Ok(())
 }

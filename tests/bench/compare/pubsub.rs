@@ -14,7 +14,7 @@ use mio::{Events, Interest, Poll, Token, net::TcpStream};
 
 use crate::{
     Options,
-    report::{Table, median, progress, title, verdict},
+    report::{Table, check_goal, median, progress, title},
     server::Server,
     system::{Kind, System},
 };
@@ -54,7 +54,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     header.extend(systems.iter().map(|system| system.name));
     header.push("ratio");
     let mut table = Table::new(&header);
-    let mut verdicts = Vec::new();
+    let mut goals = Vec::new();
     for (rhythm, name) in RHYTHMS {
         let mut figures: Vec<Vec<f64>> = vec![Vec::new(); systems.len()];
         for _ in 0..rounds {
@@ -71,15 +71,15 @@ pub fn run(options: &Options) -> io::Result<()> {
         match (of(Kind::Larder), of(Kind::Redis)) {
             (Some(ours), Some(theirs)) => {
                 cells.push(format!("{:.2}", ours / theirs));
-                verdicts.push((format!("{name}, against redis"), ours / theirs));
+                goals.push((format!("{name}, against redis"), ours / theirs));
             }
             _ => cells.push(String::from("-")),
         }
         table.row(cells);
     }
     table.print();
-    for (what, ratio) in verdicts {
-        verdict(&what, ratio, CPU_GOAL);
+    for (what, ratio) in goals {
+        check_goal(&what, ratio, CPU_GOAL);
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Tables and verdicts in Markdown, ready for the documentation.
+//! Tables and comparisons with goals in Markdown, ready for the documentation.
 
 /// Rows under a header, columns aligned when printed.
 pub struct Table {
@@ -43,7 +43,7 @@ impl Table {
 }
 
 /// Prints one line that compares a measured figure with the largest value that its goal allows.
-pub fn verdict(what: &str, measured: f64, at_most: f64) {
+pub fn check_goal(what: &str, measured: f64, at_most: f64) {
     let word = if measured <= at_most { "reached" } else { "MISSED" };
     let off =
         if at_most > 0.0 { format!(", {:+.1} %", (measured / at_most - 1.0) * 100.0) } else { String::new() };

@@ -11,7 +11,7 @@ use crate::{
     client::Client,
     load::{Load, Measured, Workload},
     machine,
-    report::{Table, median, progress, title, verdict},
+    report::{Table, check_goal, median, progress, title},
     server::Server,
     system::{Kind, System},
     wire::Expiry,
@@ -112,7 +112,7 @@ fn print(workload: &Workload, systems: &[System], results: &HashMap<Kind, Vec<Me
     machine::print_others(shares.fold(0.0, f64::max));
     for (_, peer, at_most) in GOALS.iter().filter(|goal| goal.0 == *name) {
         if let (Some(own), Some(other)) = (cpu_us(Kind::Larder), cpu_us(*peer)) {
-            verdict(&format!("{name}, CPU time against {}", peer.name()), own / other, *at_most);
+            check_goal(&format!("{name}, CPU time against {}", peer.name()), own / other, *at_most);
         }
     }
     println!();

@@ -16,7 +16,7 @@ use std::{
 use crate::{
     Options,
     random::Random,
-    report::{Table, median, progress, title, verdict},
+    report::{Table, check_goal, median, progress, title},
     server::Server,
     system::{Kind, System},
     wire::{broken, line, number},
@@ -181,7 +181,7 @@ pub fn measure_all(options: &Options, section: &str, works: &[Work], goal: f64) 
     header.extend(systems.iter().map(|system| system.name));
     header.push("ratio");
     let mut table = Table::new(&header);
-    let mut verdicts = Vec::new();
+    let mut goals = Vec::new();
     for work in works {
         if !options.workloads.is_empty() && !options.workloads.iter().any(|name| name == work.name) {
             continue;
@@ -194,11 +194,11 @@ pub fn measure_all(options: &Options, section: &str, works: &[Work], goal: f64) 
                 figures.push(cpu_us);
             }
         }
-        row(&mut table, &mut verdicts, work.name, &systems, &figures, 3, goal);
+        row(&mut table, &mut goals, work.name, &systems, &figures, 3, goal);
     }
     table.print();
-    for (what, measured, goal) in verdicts {
-        verdict(&what, measured, goal);
+    for (what, measured, goal) in goals {
+        check_goal(&what, measured, goal);
     }
     Ok(systems)
 }
@@ -210,7 +210,7 @@ fn memory(systems: &[System]) -> io::Result<()> {
     header.extend(systems.iter().map(|system| system.name));
     header.push("ratio");
     let mut table = Table::new(&header);
-    let mut verdicts = Vec::new();
+    let mut goals = Vec::new();
     for filling in [Filling::Hashes, Filling::ManyLists, Filling::Set, Filling::SortedSet] {
         let mut figures = Vec::new();
         for system in systems {
@@ -224,18 +224,18 @@ fn memory(systems: &[System]) -> io::Result<()> {
             figures.push(vec![grown as f64 / elements as f64]);
         }
         let name = format!("{filling:?}, bytes per element");
-        row(&mut table, &mut verdicts, &name, systems, &figures, 1, MEMORY_GOAL);
+        row(&mut table, &mut goals, &name, systems, &figures, 1, MEMORY_GOAL);
     }
     table.print();
-    for (what, measured, goal) in verdicts {
-        verdict(&what, measured, goal);
+    for (what, measured, goal) in goals {
+        check_goal(&what, measured, goal);
     }
     Ok(())
 }
 
 fn row(
     table: &mut Table,
-    verdicts: &mut Vec<(String, f64, f64)>,
+    goals: &mut Vec<(String, f64, f64)>,
     name: &str,
     systems: &[System],
     figures: &[Vec<f64>],
@@ -249,7 +249,7 @@ fn row(
     match (of(Kind::Larder), of(Kind::Redis)) {
         (Some(ours), Some(theirs)) => {
             cells.push(format!("{:.2}", ours / theirs));
-            verdicts.push((format!("{name}, against redis"), ours / theirs, goal));
+            goals.push((format!("{name}, against redis"), ours / theirs, goal));
         }
         _ => cells.push(String::from("-")),
     }

@@ -139,7 +139,7 @@ async def with_a_lock(client, database, key):
         await asyncio.sleep(LOCK_POLL_SECONDS)
 
 
-async def with_a_lease(client, database, key):
+async def with_a_fill_lease(client, database, key):
     _, value, token = await client.call("GETLEASE", key, "WAIT", LOCK_MS)
     if token:
         await client.call("SET", key, await database.query(), "EX", TTL, "STALE", TTL, "LEASE", token)

@@ -1,4 +1,4 @@
-//! The verdict on a cluster or a single server, at the command line, in INFO and in the metrics.
+//! The health status of a cluster or a single server, at the command line, in INFO and in the metrics.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -84,8 +84,8 @@ fn a_failed_node_stays_listed_until_it_is_drained() {
     }
     let metrics = page(&cluster, 0, "/metrics");
     for series in [
-        r#"larder_health{verdict="degraded"} 1"#,
-        r#"larder_health{verdict="ok"} 0"#,
+        r#"larder_health{status="degraded"} 1"#,
+        r#"larder_health{status="ok"} 0"#,
         "larder_cluster_members_down 1",
     ] {
         assert!(metrics.lines().any(|line| line == series), "{series} not in\n{metrics}");
@@ -154,7 +154,7 @@ fn status_shows_every_node_and_every_migration() {
 }
 
 #[test]
-fn a_single_server_has_a_verdict() {
+fn a_single_server_has_a_health_status() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(&["--dir", &dir.path().to_string_lossy()]);
     let status = || larder(server.address(), &["status"]);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use larder::cluster::health::Verdict;
+use larder::cluster::health::HealthStatus;
 use larder::hub::events::EventKind;
 use larder::hub::overview::model::{Condition, NodeRow, Overview};
 
@@ -70,7 +70,7 @@ fn dead_nodes_stay_listed_also_without_a_leader() {
         seen.next_step.contains("recover") && row(seen, &cluster, 0).condition == Condition::Waiting
     };
     let seen = overview_when(&mut viewer, "the quorum is lost", has_no_quorum);
-    assert_eq!((seen.health, seen.nodes.len()), (Verdict::Down, 3));
+    assert_eq!((seen.health, seen.nodes.len()), (HealthStatus::Down, 3));
     assert_eq!(row(&seen, &cluster, 1).condition, Condition::Unreachable);
     assert!(row(&seen, &cluster, 0).waits_for.starts_with("a lease"), "{:?}", seen.nodes);
     cluster.signal(1, "CONT");
@@ -111,7 +111,7 @@ fn the_problem_of_one_node_is_seen_at_another_without_its_path() {
     let seen = overview_when(&mut cluster.connect(0), "the failure is seen", |seen| {
         seen.reason.contains("snapshot")
     });
-    assert_eq!(seen.health, Verdict::Degraded);
+    assert_eq!(seen.health, HealthStatus::Degraded);
     assert_eq!(seen.reason, format!("the last snapshot of {} failed", row(&seen, &cluster, 1).name));
 }
 
@@ -142,7 +142,7 @@ fn a_node_without_a_cluster_says_what_it_waits_for() {
     let number = cluster.join();
     cluster.wait("the node answers", || cluster.dial(number).is_ok());
     let seen = overview(&mut cluster.connect(number));
-    assert_eq!((seen.health, seen.nodes[0].condition), (Verdict::Down, Condition::Starting));
+    assert_eq!((seen.health, seen.nodes[0].condition), (HealthStatus::Down, Condition::Starting));
     assert!(!seen.has_names, "it does not know the users yet");
     assert!(seen.nodes[0].waits_for.starts_with("its cluster"), "{:?}", seen.nodes);
 }

@@ -73,12 +73,12 @@ fn the_page_says_that_a_node_was_killed() {
     }
     let mut cluster = named_cluster(SHORT_TIMEOUT);
     let mut browser = open_node(&cluster, 0);
-    browser.wait_for_text("#verdict.good", "3 nodes serve all slots");
+    browser.wait_for_text("#health.good", "3 nodes serve all slots");
 
     cluster.kill(2);
-    browser.wait_for_text("#verdict.warning", "2 of 3 nodes serve; cache-2");
-    browser.wait_for_text("#verdict .next", "larder cluster drain");
-    let drain = browser.text("#verdict .next code");
+    browser.wait_for_text("#health.warning", "2 of 3 nodes serve; cache-2");
+    browser.wait_for_text("#health .next", "larder cluster drain");
+    let drain = browser.text("#health .next code");
     browser.wait_for_text(&row("cache-2"), "down for");
     browser.wait_for_text("#events .warning", "cache-2");
     browser.wait("event at its mark", |browser| {
@@ -90,8 +90,8 @@ fn the_page_says_that_a_node_was_killed() {
     assert_eq!(drain, format!("larder cluster drain cache-2 -h {} -p {}", address.ip(), address.port()));
 
     cluster.kill(0);
-    browser.wait_for_text("#verdict.bad", "cache-0 does not answer");
-    assert!(browser.text(".stale #verdict").contains("another node, such as cache-1"));
+    browser.wait_for_text("#health.bad", "cache-0 does not answer");
+    assert!(browser.text(".stale #health").contains("another node, such as cache-1"));
     cluster.run(0, 3);
     browser.wait_for_text("body:not(.stale) #source", "live from cache-0");
 }
@@ -104,7 +104,7 @@ fn a_migration_moves() {
     let mut cluster = named_cluster(&["--cluster-node-timeout", "60000"]);
     let leader = cluster.leader();
     let mut browser = open_node(&cluster, leader);
-    browser.wait_for_text("#verdict.good", "3 nodes serve all slots");
+    browser.wait_for_text("#health.good", "3 nodes serve all slots");
 
     // A paused node cannot hand over its slots, so their migration lasts until the page has shown it.
     let paused = (leader + 1) % 3;

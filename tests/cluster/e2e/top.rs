@@ -75,7 +75,7 @@ impl Terminal {
         last
     }
 
-    /// Whether the screen has green text, as the verdict `OK` is.
+    /// Whether the screen has green text, as the health status `OK` is.
     fn has_color(&self) -> bool {
         let screen = self.tmux(&["capture-pane", "-p", "-e"]);
         screen.contains("[32m") || screen.contains("[38;5;2m")

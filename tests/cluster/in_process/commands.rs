@@ -170,15 +170,15 @@ fn unreachable_nodes_are_marked_and_their_slots_counted() {
 }
 
 #[test]
-fn the_verdict_follows_the_slot_table_without_a_new_status() {
+fn the_health_status_follows_the_slot_table_without_a_new_status() {
     let (nodes, table) = cluster(3);
     let mut client = nodes[0].connect(true);
-    assert_eq!(field(&text(&mut client, "INFO health"), "health_verdict"), "ok");
+    assert_eq!(field(&text(&mut client, "INFO health"), "health_status"), "ok");
     let mut later = SlotTable::clone(&table);
     declare_dead(&mut later, id(2), 10);
     nodes[0].hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(later), id(0))));
     let info = text(&mut client, "INFO health");
-    assert_eq!(field(&info, "health_verdict"), "down", "{info}");
+    assert_eq!(field(&info, "health_status"), "down", "{info}");
     assert!(field(&info, "health_reason").contains("slots are not served"), "{info}");
 }
 

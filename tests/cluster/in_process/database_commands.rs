@@ -210,7 +210,7 @@ fn events_monitors_and_invalidations_know_the_database() {
 }
 
 #[test]
-fn watches_leases_and_cached_keys_end_with_the_slot_of_their_database() {
+fn watches_fill_leases_and_cached_keys_end_with_the_slot_of_their_database() {
     let owner = Owner::start();
     let hub = &owner.node.hub;
     let [mut lost, mut kept] = [1, 2].map(|db| owner.select(db));

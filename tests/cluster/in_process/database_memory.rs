@@ -173,7 +173,7 @@ fn a_full_replica_stops_the_growth_of_a_database() {
     let mut replica = node("noeviction");
     write(&mut replica, 1, "job", KEYS * 5 / 8);
     write(&mut replica, 0, "page", KEYS / 2);
-    replica.hub.keyspace.follow_slot(Slot::of_database(1).expect("a database"), true);
+    replica.hub.keyspace.set_replica_slot(Slot::of_database(1).expect("a database"), true);
     replica.hub.keyspace.balance_roles();
     let pressure_bytes = replica.hub.keyspace.pressure_bytes();
     assert!(pressure_bytes > 0);
@@ -198,7 +198,7 @@ fn the_copy_of_a_database_does_not_count_as_a_full_slot() {
     write(&mut node, 1, "job", KEYS / 4);
     write(&mut node, 0, "page", KEYS / 2);
     let keyspace = &node.hub.keyspace;
-    keyspace.follow_slot(Slot::of_database(1).expect("a database"), true);
+    keyspace.set_replica_slot(Slot::of_database(1).expect("a database"), true);
     keyspace.set_limit_bytes(keyspace.counted_bytes() * 9 / 10);
     keyspace.balance_roles();
     assert!(keyspace.counted_bytes() > keyspace.limit_bytes());
@@ -213,7 +213,7 @@ fn a_node_without_keys_of_its_own_overdraws_most_for_the_copy_of_a_database() {
     write(&mut node, 0, "page", KEYS / 2);
     let database = Slot::of_database(1).expect("a database");
     for slot in SlotSet::hash_slots().iter().chain([database]) {
-        keyspace.follow_slot(slot, true);
+        keyspace.set_replica_slot(slot, true);
     }
     keyspace.balance_roles();
     let database_shard = keyspace.shard_map().shard_of(database);
@@ -238,7 +238,7 @@ fn a_cache_takes_writes_while_copies_have_displaced_all_its_keys() {
     let keyspace = Arc::clone(&node.hub.keyspace);
     write(&mut node, 1, "job", KEYS / 2);
     write(&mut node, 0, "page", KEYS / 4);
-    keyspace.follow_slot(Slot::of_database(1).expect("a database"), true);
+    keyspace.set_replica_slot(Slot::of_database(1).expect("a database"), true);
     // The roles were last compared while the node had keys of its own. The copy has grown since.
     keyspace.balance_roles();
     let copy_bytes = percent_of_limit(&node, 1) * LIMIT_BYTES / 100;
@@ -254,7 +254,7 @@ fn a_node_asks_for_room_before_a_database_has_displaced_its_last_key() {
     write(&mut node, 0, "page", KEYS / 2);
     let keyspace = &node.hub.keyspace;
     for slot in SlotSet::hash_slots().iter().skip(500) {
-        keyspace.follow_slot(slot, true);
+        keyspace.set_replica_slot(slot, true);
     }
     keyspace.set_limit_bytes(keyspace.counted_bytes() * 9 / 10);
     keyspace.balance_roles();

@@ -248,7 +248,7 @@ fn a_burst_of_writes_during_a_copy_pauses_no_client() {
             .remove_slots(database.replica.process(), &SlotSet::from_iter([database.slot]));
         step_until("the next copy begins", || {
             let copies = database.replica.ownership().copies_of(database.primary.id());
-            copies.followed.without(&copies.complete).contains(database.slot)
+            copies.replica_slots.without(&copies.complete).contains(database.slot)
         })
         .await;
         for first in (3_000..15_000).step_by(BATCH) {

@@ -6,13 +6,13 @@ use larder::base::slot::slot_of;
 use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_table::TableChange;
 use larder::peer::slots::ownership::SlotOwnership;
-use larder::store::observe::fill_leases::{ConnectionId, Grant, LeaseTerms, Period};
+use larder::store::observe::fill_leases::{ConnectionId, FillLeaseTerms, Grant, Period};
 
 use crate::migration_target::hub;
 use crate::nodes::{bootstrapped_table, commit, member, migrate};
 
 #[test]
-fn a_slot_that_moves_away_and_back_has_no_leases() {
+fn a_slot_that_moves_away_and_back_has_no_fill_leases() {
     let hub = hub();
     let source = member(0, 7000);
     let target = member(1, 7001);
@@ -25,7 +25,7 @@ fn a_slot_that_moves_away_and_back_has_no_leases() {
     for key in keys {
         let holder = ConnectionId { local: 1, client: 1 };
         let period = Period { start_ms: hub.clock.wall_ms(), length_ms: 600_000 };
-        let terms = LeaseTerms { grant: Grant::Token(1), holder, user: 0, period, wait_ms: 0 };
+        let terms = FillLeaseTerms { grant: Grant::Token(1), holder, user: 0, period, wait_ms: 0 };
         hub.keyspace.with_slot(slot_of(key), |db, _| db.fill_leases().open(key, terms, usize::MAX).is_some());
     }
 
@@ -34,7 +34,7 @@ fn a_slot_that_moves_away_and_back_has_no_leases() {
     migrate(&mut table, &[(slot, slot)], target.id);
     migrate(&mut table, &[(slot, slot)], source.id);
     ownership.install(Arc::new(table));
-    let has_lease = keys
+    let has_fill_lease = keys
         .map(|key| hub.keyspace.with_slot(slot_of(key), |db, _| db.observers().fill_lease(key).is_some()));
-    assert_eq!(has_lease, [false, true]);
+    assert_eq!(has_fill_lease, [false, true]);
 }

@@ -72,7 +72,7 @@ fn a_replica_serves_reads_after_readonly() {
     hub.keyspace.set_expiry_delay_ms(3_600_000);
     hub.keyspace.hide_slot(slot);
     SlotRole::new(hub.keyspace.lock(shard_map.shard_of(slot)).db(0), shard_map.slot_in_shard(slot))
-        .set_followed(true);
+        .set_replica(true);
     let store = |name: &str, expiry: ExpiryUpdate| {
         let key = shard_map.key(name.as_bytes());
         let new = NewString { bytes: b"copy", raw: false };

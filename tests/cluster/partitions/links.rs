@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use larder::cluster::health::Verdict;
+use larder::cluster::health::HealthStatus;
 use larder::hub::events::EventKind;
 use larder::hub::overview::model::Overview;
 
@@ -131,14 +131,20 @@ impl Nodes {
         for node in ALL.into_iter().filter(|node| *node != aside) {
             self.cluster.wait("the gateway is ready", || self.readiness(node) == [true; 2]);
             self.cluster.wait("the gateway has all keys", || self.all_keys_give(node, "GET {}", "kept"));
-            self.cluster.wait("the verdict has the advice, and an event and a metric name the link", || {
-                let seen = self.overview(node);
-                seen.health == Verdict::Degraded
-                    && seen.next_step.starts_with("open the cluster-port of")
-                    && seen.next_step.contains(&self.name(aside))
-                    && seen.events.iter().any(|event| event.kind == EventKind::LinkBroken && event.is_warning)
-                    && self.cluster.metric(node, METRIC, &format!("to=\"{}\"", self.name(aside))) > 0.0
-            });
+            self.cluster.wait(
+                "the health status has the advice, and an event and a metric name the link",
+                || {
+                    let seen = self.overview(node);
+                    seen.health == HealthStatus::Degraded
+                        && seen.next_step.starts_with("open the cluster-port of")
+                        && seen.next_step.contains(&self.name(aside))
+                        && seen
+                            .events
+                            .iter()
+                            .any(|event| event.kind == EventKind::LinkBroken && event.is_warning)
+                        && self.cluster.metric(node, METRIC, &format!("to=\"{}\"", self.name(aside))) > 0.0
+                },
+            );
         }
         aside
     }
@@ -152,7 +158,7 @@ impl Nodes {
         for node in ALL {
             self.cluster.wait("the node is well", || {
                 let seen = self.overview(node);
-                seen.health == Verdict::Ok
+                seen.health == HealthStatus::Ok
                     && seen.events.iter().any(|event| event.kind == EventKind::LinkRestored)
                     && self.readiness(node) == [true; 2]
                     && self.cluster.metric(node, METRIC, "") == 0.0
@@ -215,7 +221,7 @@ fn cut(break_link: fn(&Network, &[usize], &[usize])) {
     };
     check_effects((aside + 1) % ALL.len());
     nodes.cluster.wait("the node that has stepped aside is not ready", || {
-        nodes.readiness(aside) == [false; 2] && nodes.overview(aside).health == Verdict::Down
+        nodes.readiness(aside) == [false; 2] && nodes.overview(aside).health == HealthStatus::Down
     });
 
     nodes.network.heal();

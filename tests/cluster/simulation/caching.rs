@@ -18,8 +18,8 @@ const ROWS: usize = 60;
 const CHANGE_ODDS: u64 = 4;
 /// Longest load. It outlasts a failover.
 const LOAD_MAX_MS: u64 = 6_000;
-/// Length of a lease. It outlasts every load, so only a revocation or a lost token stops a fill.
-const LEASE_MS: &str = "60000";
+/// Length of a fill lease. It outlasts every load, so only a revocation or a lost token stops a fill.
+const FILL_LEASE_MS: &str = "60000";
 
 /// The commands with which an application reads and fills.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ enum Pattern {
     /// GET and SET.
     CacheAside,
     /// GETLEASE, and SET with LEASE.
-    Leases,
+    FillLeases,
 }
 
 #[derive(Default)]
@@ -133,7 +133,7 @@ impl Applications {
         let key = key(number);
         let words: &[&str] = match self.pattern {
             Pattern::CacheAside => &["GET", &key],
-            Pattern::Leases => &["GETLEASE", &key, "LEASE", LEASE_MS],
+            Pattern::FillLeases => &["GETLEASE", &key, "LEASE", FILL_LEASE_MS],
         };
         let Some((reply, node)) = ask(hosts, first, words) else { return };
         let (value, token) = match strings(&reply)[..] {
@@ -192,8 +192,8 @@ fn world_with(seed: u64, pattern: Pattern) -> World {
 }
 
 /// Nodes crash, freeze and restart, and a new node takes slots.
-pub fn leases_keep_stale_values_out_under_random_faults(seed: u64) {
-    let mut world = world_with(seed, Pattern::Leases);
+pub fn fill_leases_keep_stale_values_out_under_random_faults(seed: u64) {
+    let mut world = world_with(seed, Pattern::FillLeases);
     let mut faults = Faults::new(seed);
     world.add_host();
     let until_ms = world.now_ms() + TROUBLE_MS;

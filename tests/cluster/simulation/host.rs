@@ -86,7 +86,7 @@ pub struct Host {
     /// The node's id, also while the process is down.
     pub known_as: Option<NodeId>,
     /// Whether another machine has a directory with the same node id. Only then may this process exit with an error.
-    pub has_double: bool,
+    pub has_duplicate: bool,
     /// The reason with which its last process has failed.
     pub failure: Option<String>,
     rate: f64,
@@ -170,7 +170,7 @@ impl Host {
             is_durable: plan.is_durable,
             has_left: false,
             known_as: None,
-            has_double: false,
+            has_duplicate: false,
             failure: None,
             rate: plan.rate,
             offset_ms: plan.offset_ms,
@@ -296,7 +296,7 @@ impl Host {
 
     pub fn crash(&mut self, sim: &mut Sim<'_>) {
         self.failure = self.node().and_then(|node| node.hub().shutdown_signal.failure());
-        assert!(self.has_double || self.failure.is_none(), "{} has failed: {:?}", self.name, self.failure);
+        assert!(self.has_duplicate || self.failure.is_none(), "{} has failed: {:?}", self.name, self.failure);
         if self.process.borrow_mut().take().is_some_and(|process| !process.has_saved) {
             self.holder = None;
         }

@@ -41,8 +41,8 @@ mod clock_steps;
 mod compression;
 mod current_copies;
 mod databases;
-mod doubles;
 mod drain;
+mod duplicate_nodes;
 mod failover;
 mod faults;
 mod host;
@@ -532,15 +532,15 @@ const SCRIPTS: &[Script] = &[
     script!(bootstrap::bootstrap_succeeds_although_voters_crash, 25),
     script!(bootstrap::three_nodes_form_a_cluster_in_time, 6),
     script!(bootstrap::two_halves_create_no_cluster_while_separated, 2),
-    script!(caching::leases_keep_stale_values_out_under_random_faults, 3),
+    script!(caching::fill_leases_keep_stale_values_out_under_random_faults, 3),
     script!(caching::plain_cache_aside_serves_stale_values, 1),
     script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
     script!(databases::databases_keep_their_transactions_under_random_faults, 4),
     script!(databases::the_first_write_of_a_database_survives_its_owner, 3),
     script!(databases::the_loss_of_a_database_is_reported, 1),
     script!(databases::databases_live_apart_and_move_only_when_they_must, 2),
-    script!(doubles::copied_directories_harm_nothing, 4),
-    script!(doubles::a_copy_replaces_an_isolated_node_after_its_lease, 2),
+    script!(duplicate_nodes::copied_directories_harm_nothing, 4),
+    script!(duplicate_nodes::a_copy_replaces_an_isolated_node_after_its_lease, 2),
     script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
     script!(drain::undrained_nodes_are_active_members_again, 4),
     script!(drain::a_node_that_stops_while_it_joins_leaves, 4),

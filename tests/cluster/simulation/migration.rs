@@ -131,7 +131,7 @@ fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step)
     let is_source =
         |table: &SlotTable| table.owner(movement.start).is_some_and(|owner| owner.id == movement.source);
     let is_under_way = is_source(table);
-    let is_open = target.ownership().copies_of(movement.source).followed.contains(first);
+    let is_open = target.ownership().copies_of(movement.source).replica_slots.contains(first);
     let is_in_sync = table.in_sync_slots(movement.target).contains(first);
     match step {
         Step::Begun => is_under_way && !is_open,

@@ -33,8 +33,8 @@ tests:
       - {series: 'up{job="larder", instance="b:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x200'}
       - {series: 'larder_ready{job="larder", instance="a:9121"}', values: '1x60'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="down"}', values: '0x60'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x3 0x50'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="down"}', values: '0x60'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x10 1x3 0x50'}
       - {series: 'larder_cluster_is_leader{job="larder", instance="a:9121"}', values: '1x60'}
       - {series: 'larder_cluster_is_leader{job="larder", instance="b:9121"}', values: '0x60'}
       - {series: 'larder_cluster_errors_total{job="larder", instance="a:9121", code="CLUSTERDOWN"}', values: '0x10 1x10 5000x40'}
@@ -59,8 +59,8 @@ tests:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
       - {series: 'larder_ready{job="larder", instance="a:9121"}', values: '1x60'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="down"}', values: '0x10 1 0x50'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x29 0x20'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="down"}', values: '0x10 1 0x50'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x10 1x29 0x20'}
       - {series: 'larder_cluster_node_down{job="larder", instance="a:9121", node="cache-b"}', values: '_x11 1x29 stale'}
       - {series: 'larder_cluster_errors_total{job="larder", instance="a:9121", code="CLUSTERDOWN"}', values: '0x10 60+60x29 1800x20'}
       - {series: 'larder_cluster_pubsub_forwarded_messages_total{job="larder", instance="a:9121", outcome="dropped"}', values: '0x10 60+60x29 1800x20'}
@@ -94,7 +94,7 @@ tests:
       - {series: 'up{job="larder", instance="b:9121"}', values: '1x10 stale'}
       - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x10 stale'}
       - {series: 'larder_cluster_node_down{job="larder", instance="a:9121", node="cache-b"}', values: '_x11 1x29 stale'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x29 0x20'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x10 1x29 0x20'}
     promql_expr_test:
       - expr: *firing
         eval_time: 13m
@@ -139,9 +139,9 @@ tests:
       - {series: 'up{job="larder", instance="b:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x200'}
       - {series: 'larder_ready{job="larder", instance="a:9121"}', values: '1x10 0x19 1x30'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="down"}', values: '0x10 1x19 0x30'}
-      - {series: 'larder_health{job="larder", instance="b:9121", verdict="down"}', values: '0x60'}
-      - {series: 'larder_health{job="larder", instance="b:9121", verdict="degraded"}', values: '0x10 1x19 0x30'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="down"}', values: '0x10 1x19 0x30'}
+      - {series: 'larder_health{job="larder", instance="b:9121", status="down"}', values: '0x60'}
+      - {series: 'larder_health{job="larder", instance="b:9121", status="degraded"}', values: '0x10 1x19 0x30'}
       - {series: 'larder_cluster_node_down{job="larder", instance="a:9121", node="cache-b"}', values: '_x11 1x19 stale'}
       - {series: 'larder_cluster_node_down{job="larder", instance="b:9121", node="cache-a"}', values: '_x11 1x19 stale'}
       - {series: 'larder_cluster_errors_total{job="larder", instance="a:9121", code="CLUSTERDOWN"}', values: '0x10 600+600x19 12000x30'}
@@ -165,7 +165,7 @@ tests:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
       - {series: 'larder_ready{job="larder", instance="a:9121"}', values: '1x10 0x19 1x30'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="down"}', values: '0x10 1x19 0x30'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="down"}', values: '0x10 1x19 0x30'}
       - {series: 'larder_cluster_node_down{job="larder", instance="a:9121", node="cache-b"}', values: '_x11 1x19 stale'}
       - {series: 'larder_cluster_node_down{job="larder", instance="a:9121", node="cache-c"}', values: '_x11 1x19 stale'}
       - {series: 'larder_cluster_errors_total{job="larder", instance="a:9121", code="CLUSTERDOWN"}', values: '0x10 600+600x19 12000x30'}
@@ -188,7 +188,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: larder, severity: critical}
             exp_annotations:
-              summary: The verdict of all nodes is "down", so commands on some or all keys fail.
+              summary: All nodes report the health status "down", so commands on some or all keys fail.
               description: >-
                 Run `larder status` at any node of larder for the reason and the next step. Usually most voters are
                 down, and must be started again. Nodes that are down: cache-b cache-c.
@@ -222,8 +222,8 @@ tests:
       - {series: 'larder_cluster_link_broken{job="larder", instance="a:9121", from="cache-a", to="cache-b"}', values: '_x11 1x19 stale'}
       - {series: 'larder_cluster_link_broken{job="larder", instance="a:9121", from="cache-b", to="cache-a"}', values: '_x11 1x19 stale'}
       - {series: 'larder_ready{job="larder", instance="b:9121"}', values: '1x10 0x19 1x30'}
-      - {series: 'larder_health{job="larder", instance="b:9121", verdict="down"}', values: '0x10 1x19 0x30'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x19 0x30'}
+      - {series: 'larder_health{job="larder", instance="b:9121", status="down"}', values: '0x10 1x19 0x30'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x10 1x19 0x30'}
     promql_expr_test:
       - expr: *firing
         eval_time: 11m
@@ -273,7 +273,7 @@ tests:
     input_series:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x29 0x20'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x10 1x29 0x20'}
     promql_expr_test:
       - expr: *firing
         eval_time: 25m
@@ -289,7 +289,7 @@ tests:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
       - {series: 'larder_flash_failing{job="larder", instance="a:9121"}', values: '0x3 1 1 0x4 1x29 0x30'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x3 1 1 0x4 1x29 0x30'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x3 1 1 0x4 1x29 0x30'}
     promql_expr_test:
       - expr: *ever
         eval_time: 15m
@@ -311,7 +311,7 @@ tests:
       - {series: 'larder_cluster_migrations_active{job="larder", instance="a:9121"}', values: '0x10 3x50'}
       - {series: 'larder_cluster_migrated_bytes_total{job="larder", instance="a:9121"}', values: '100x60'}
       - {series: 'larder_cluster_migrations_total{job="larder", instance="a:9121", outcome="committed"}', values: '5x60'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x50'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x10 1x50'}
     promql_expr_test:
       - expr: *firing
         eval_time: 20m
@@ -474,7 +474,7 @@ tests:
       - {series: 'larder_memory_used_bytes{job="larder", instance="a:9121"}', values: '1030x60'}
       - {series: 'larder_memory_max_bytes{job="larder", instance="a:9121"}', values: '1000x60'}
       - {series: 'process_resident_memory_bytes{job="larder", instance="a:9121"}', values: '1400000000x60'}
-      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '1x60'}
+      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '1x60'}
       - {series: 'up{job="larder", instance="b:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x200'}
       - {series: 'larder_memory_used_bytes{job="larder", instance="b:9121"}', values: '1010x60'}

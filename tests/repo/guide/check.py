@@ -47,7 +47,7 @@ def check_an_update_stops_a_fill(key):
     assert fetch(key, load) == "old" and cache.get(key) is None
 
 
-def check_an_error_returns_the_lease(key):
+def check_an_error_returns_the_fill_lease(key):
     assert isinstance(background.submit(fetch, key, broken).exception(), ConnectionError)
     assert fetch(key, lambda: "value") == "value" and cache.get(key) == "value"
 

@@ -116,7 +116,7 @@ const BANS: &[Ban] = &[
             "src/command/scripting/function/shared.rs",
             "src/hub/overview/report.rs",
             "src/peer/control/bootstrap_files.rs",
-            "src/peer/control/doubles.rs",
+            "src/peer/control/duplicate_nodes.rs",
             "src/peer/control/recovery.rs",
             "src/raft/network.rs",
             "src/raft/state_file.rs",

@@ -67,7 +67,7 @@ fn damage_between_two_runs_costs_only_its_keys() {
 }
 
 #[test]
-fn an_unreadable_value_is_an_eviction_for_leases_watchers_and_tracking_clients() {
+fn an_unreadable_value_is_an_eviction_for_fill_leases_watchers_and_tracking_clients() {
     let disk = Disk::new();
     let (server, mut client) = disk.with_cold_keys(&[]);
     let mut watcher = server.connect().hello3();
@@ -88,7 +88,7 @@ fn repeated_errors_turn_the_tier_off_and_cost_no_pinned_key() {
     write(&mut client, "pinned:", 0..10);
     client.check("DEBUG FLASH-FAULT ERRORS", "OK");
     client.check_all("GET key:0 => nil\nEXISTS key:0 => 0");
-    assert_eq!(health(&mut client, "health_verdict"), "degraded");
+    assert_eq!(health(&mut client, "health_status"), "degraded");
     assert_eq!(verify(&mut client, "key:", 0..KEYS / 2), 0);
     assert_eq!(info(&mut client, "flash_state"), "off");
     assert!(health(&mut client, "health_reason").contains("flash disk of the server is off"));
@@ -126,7 +126,7 @@ fn a_stalled_disk_delays_only_the_readers_of_its_values() {
     });
     waiting.expect("nil");
     assert_eq!(count(&mut client, "flash_blocking_reads"), 0);
-    assert_eq!(health(&mut client, "health_verdict"), "degraded");
+    assert_eq!(health(&mut client, "health_status"), "degraded");
     // The values still exist, so no snapshot may lack them.
     assert!(client.line("SAVE").is_error());
 

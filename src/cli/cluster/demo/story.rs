@@ -3,7 +3,7 @@
 use crate::cluster::demo::nodes::NODES;
 use crate::watch::events::{PrintedEvents, line, timed_line};
 use larder_base::text::{count, counted};
-use larder_cluster::health::Verdict;
+use larder_cluster::health::HealthStatus;
 use larder_hub::overview::model::Overview;
 
 /// The state that the user knows of.
@@ -11,7 +11,7 @@ pub(super) struct Story {
     /// Earlier events are left out.
     formed_ms: u64,
     events: PrintedEvents,
-    verdict: Verdict,
+    health: HealthStatus,
     next_step: String,
     /// Whether the cluster has had a problem, and has not healed yet.
     is_healing: bool,
@@ -23,7 +23,7 @@ impl Story {
         Self {
             formed_ms,
             events: PrintedEvents::default(),
-            verdict: Verdict::Ok,
+            health: HealthStatus::Ok,
             next_step: String::new(),
             is_healing: false,
         }
@@ -36,15 +36,15 @@ impl Story {
         events.retain(|event| event.at_ms >= self.formed_ms);
         let mut text: String = self.events.keep_new(events).iter().map(line).collect();
         // The reason has numbers that change each second, so only another next step is news.
-        if health != Verdict::Ok && (health != self.verdict || next_step != self.next_step) {
+        if health != HealthStatus::Ok && (health != self.health || next_step != self.next_step) {
             self.is_healing = true;
             text += &timed_line(at_ms, false, &format!("the cluster is {}: {reason}", health.name()));
             // The demo starts nodes again. A command is needed only after the loss of the quorum.
-            if health == Verdict::Down && next_step.contains('`') {
+            if health == HealthStatus::Down && next_step.contains('`') {
                 text += &timed_line(at_ms, false, &next_step);
             }
         }
-        self.verdict = health;
+        self.health = health;
         self.next_step = next_step;
         if let Some(healed) = healed {
             self.is_healing = false;

@@ -1,4 +1,4 @@
-//! The state of the viewer, and its picture: the verdict above, the chosen tab, and the keys below.
+//! The state of the viewer, and its picture: the health status above, the chosen tab, and the keys below.
 
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::KeyCode;
@@ -14,7 +14,7 @@ use crate::watch::top::lines::{BAD, FAINT, GOOD, Lines, PLAIN, STRONG, WARNING, 
 use crate::watch::top::tabs::{TABS, View};
 use larder_base::text::{counted, duration, time_of_day};
 use larder_client::endpoint::Endpoint;
-use larder_cluster::health::Verdict;
+use larder_cluster::health::HealthStatus;
 use larder_hub::overview::model::Overview;
 
 /// The age from which an overview is outdated, although the next request has not failed yet.
@@ -97,7 +97,7 @@ impl Screen {
         let age_ms = now_ms.saturating_sub(self.received_ms);
         let is_outdated = self.failure.is_some() || age_ms >= OUTDATED_MS;
         let mut lines = self.title(width);
-        lines.extend(if is_outdated { self.silence(age_ms, width) } else { self.verdict(width) });
+        lines.extend(if is_outdated { self.silence(age_ms, width) } else { self.health(width) });
         lines.push(Line::default());
 
         let height = usize::from(area.height).saturating_sub(lines.len() + 1);
@@ -129,13 +129,13 @@ impl Screen {
         beside(vec![Line::from(vec![name, Span::raw(text)])], vec![Span::styled(time, FAINT).into()], column)
     }
 
-    /// The verdict with the next step, the state of a rollout, and the subjects of the failed checks.
-    fn verdict(&self, width: usize) -> Lines {
+    /// The health status with the next step, the state of a rollout, and the subjects of the failed checks.
+    fn health(&self, width: usize) -> Lines {
         let overview = &self.overview;
         let color = match overview.health {
-            Verdict::Ok => GOOD,
-            Verdict::Degraded => WARNING,
-            Verdict::Down => BAD,
+            HealthStatus::Ok => GOOD,
+            HealthStatus::Degraded => WARNING,
+            HealthStatus::Down => BAD,
         };
         let mut lines = banner(&overview.health.name().to_uppercase(), color, &overview.reason, width);
         lines.extend(labelled("next", &overview.next_step, PLAIN, width));
@@ -165,7 +165,7 @@ impl Screen {
         lines
     }
 
-    /// The lines that replace the verdict while the server does not answer. An old verdict might permit a stop.
+    /// The lines that replace the health status while the server does not answer. An old one might permit a stop.
     fn silence(&self, age_ms: u64, width: usize) -> Lines {
         let text = format!("no overview from {} for {}; trying again", self.endpoint, duration(age_ms));
         let mut lines = banner("OFFLINE", BAD, &text, width);

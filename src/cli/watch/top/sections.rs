@@ -118,7 +118,7 @@ pub(crate) fn storage(overview: &Overview, width: usize) -> Lines {
     lines
 }
 
-/// The loads that GUARD has saved, and its longest waits in vain, if any.
+/// The loads that GUARD has saved, and its most costly wait timeouts, if any.
 pub(crate) fn gain_and_cost_of_guard(overview: &Overview, width: usize) -> Lines {
     let mut lines = match overview.saved_loads {
         0 => Lines::new(),

@@ -7,7 +7,7 @@ use ratatui::layout::Rect;
 
 use super::screen::Screen;
 use larder_client::endpoint::Endpoint;
-use larder_cluster::health::Verdict;
+use larder_cluster::health::HealthStatus;
 use larder_hub::events::{Event, EventKind};
 use larder_hub::overview::model::{
     Advice, Check, Condition, CurvePoint, FlashUse, HotKey, Load, NodeRow, Overview, Series, SlotRun,
@@ -34,7 +34,7 @@ fn overview() -> Overview {
         at_ms: NOW_MS,
         is_cluster: true,
         has_names: true,
-        health: Verdict::Degraded,
+        health: HealthStatus::Degraded,
         reason: "2 of 3 nodes serve".to_owned(),
         total: load,
         recent: Series {

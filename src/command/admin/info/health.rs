@@ -1,4 +1,4 @@
-//! The INFO section with the verdict on this server or its cluster, and a line for each member. INFO shows it on
+//! The INFO section with the health status of this server or its cluster, and a line for each member. INFO shows it on
 //! request, and with `everything`. The gateway port shows it too, although it hides the cluster otherwise.
 
 use crate::admin::info::{InfoContext, InfoText};
@@ -9,7 +9,7 @@ use larder_hub::events::losses;
 pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let cx = &context.cx;
     let health = cx.hub.health();
-    text.field("health_verdict", health.verdict.name());
+    text.field("health_status", health.status.name());
     text.field("health_reason", health.reason);
     text.field("health_next_step", health.next_step);
     text.field("health_survivable_failures", health.survivable_failures);

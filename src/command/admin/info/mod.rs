@@ -6,7 +6,7 @@
 //! - `sections`: most sections, one function each
 //! - `persistence`: the sections Persistence and Replication
 //! - `larder`: the load and the memory of workers and shards
-//! - `health`: the verdict on this server or its cluster
+//! - `health`: the health status of this server or its cluster
 //! - `sentinel`: INFO on the Sentinel port
 
 mod health;

@@ -270,7 +270,7 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("keyspace_hits", recent.keyspace_hits);
     text.field("keyspace_misses", recent.keyspace_misses);
     text.field("fill_waits", recent.fill_waits);
-    text.field("vain_fill_waits", recent.vain_fill_waits);
+    text.field("fill_wait_timeouts", recent.fill_wait_timeouts);
     text.field("pubsub_channels", hub.pubsub.len(SubscriptionKind::Channel));
     text.field("pubsub_patterns", hub.pubsub.len(SubscriptionKind::Pattern));
     text.field("pubsubshard_channels", hub.pubsub.len(SubscriptionKind::Shard));

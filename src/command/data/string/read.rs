@@ -1,6 +1,6 @@
 //! GET, STRLEN, GETRANGE and SUBSTR: read-only commands.
 //!
-//! They change only access data and counters, and allocate nothing, except for the lease of a miss under GUARD. GETRANGE
+//! They change only access data and counters, and allocate nothing, except for the fill lease of a miss under GUARD. GETRANGE
 //! also expands a compressed string in the store.
 
 use crate::cache::guard::{self, GuardedRead};

@@ -222,7 +222,7 @@ struct ImpliedAttributes {
     has_rule_ttl: bool,
 }
 
-/// As [`store`], with the attributes that the options request, and the effects of the key's rule and lease.
+/// As [`store`], with the attributes that the options request, and the effects of the key's rule and fill lease.
 #[inline(always)]
 fn store_by_rule(
     cx: &mut Cx<'_>,

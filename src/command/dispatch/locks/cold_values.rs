@@ -92,7 +92,7 @@ pub(crate) fn install<'r>(
             let key = cx.data.key(name);
             let Some(db) = cx.data.existing_db(&key) else { return };
             let Some(cold) = db.cold(&key, now_ms) else { return };
-            is_copy |= db.follows(&key);
+            is_copy |= db.is_replica_key(&key);
             // The handler reads the values beyond the bound one by one, and they stay on the disk. So do those that
             // could not be evicted again, unless there is room for them.
             if bytes < bytes_max && (!db.protects(&key) || cx.hub.keyspace.has_room_to_recall()) {
@@ -111,7 +111,7 @@ pub(crate) fn install<'r>(
     if keys.iter().any(|key| matches!(cx.data.locked.get(key.shard), Some(ShardLock::Shared(_)))) {
         locks::without_locks(cx, || ())?;
         // After READONLY, the request is admitted again even if this node has become a replica in that moment.
-        if keys.iter().any(|key| cx.data.db(key).follows(key)) {
+        if keys.iter().any(|key| cx.data.db(key).is_replica_key(key)) {
             return Err(redirect_to_primary(cx));
         }
     }
@@ -195,7 +195,7 @@ pub fn read_ahead<'r>(worker: &WorkerLocal, session: &mut Session, requests: imp
             let key = keyspace.map_of(session.db).key(name);
             if pending.reads.bytes() < keyspace.flash_read_bytes_max()
                 && let Some(shard) = keyspace.try_lock(key.shard)
-                && let Some(db) = shard.existing_db(session.db).filter(|db| !db.follows(&key))
+                && let Some(db) = shard.existing_db(session.db).filter(|db| !db.is_replica_key(&key))
                 && let Some(cold) = db.cold(&key, worker.state.now_ms)
             {
                 pending.reads.start(cold, &waker);

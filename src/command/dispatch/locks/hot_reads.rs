@@ -69,7 +69,7 @@ fn may_share(cx: &Cx<'_>) -> bool {
 fn find_unchanged(cx: &Cx<'_>, hot_keys: &HotKeys, shard: &Shard, key: &Key<'_>) -> Option<Found> {
     let found = shard.existing_db(cx.data.db).and_then(|db| {
         let found = db.peek_touched(key, cx.data.now_ms())?;
-        // GUARD may give this reader a lease for the early refresh.
+        // GUARD may give this reader a fill lease for the early refresh.
         (cx.data.rules.is_none() || !is_refresh_time(db, found, cx.now_ms)).then_some(found)
     });
     if found.is_none() {

@@ -20,7 +20,7 @@ use ahash::RandomState;
 use crate::cache::key_shapes::fold::{families_of, shape_of};
 pub use crate::cache::key_shapes::record::WAIT_MAX_MS;
 use crate::cache::key_shapes::record::{
-    NARROW_VAIN_SHAPE_CREDIT, Record, VAIN_KEY_CREDIT, VAIN_SHAPE_CREDIT,
+    NARROW_TIMED_OUT_SHAPE_CREDIT, Record, TIMED_OUT_KEY_CREDIT, TIMED_OUT_SHAPE_CREDIT,
 };
 use crate::stats::top::Name;
 use crate::stats::usage::prefix_of;
@@ -40,8 +40,8 @@ pub const STOPPED_SHAPES_MAX: usize = 3;
 pub struct WaitCounts {
     pub waits: u64,
     /// Those that have ended without a fill, and the sum of their lengths.
-    pub vain_waits: u64,
-    pub vain_wait_ms: u64,
+    pub wait_timeouts: u64,
+    pub timed_out_wait_ms: u64,
 }
 
 /// The work of GUARD for a prefix.
@@ -58,7 +58,7 @@ pub struct PrefixWaits {
 #[derive(Clone, Copy, Debug)]
 pub struct EndedWait {
     /// `None` if the key was filled.
-    pub vain_ms: Option<u64>,
+    pub timed_out_ms: Option<u64>,
     /// Whether the shape learns from it. Many readers of one key say no more than one.
     pub is_evidence: bool,
 }
@@ -159,19 +159,19 @@ impl KeyShapes {
     pub fn record_wait(&self, at: KeyAt<'_>, wait: EndedWait) {
         let shape = at.shape();
         if wait.is_evidence {
-            self.learn(at, &shape, |record, credit| match wait.vain_ms {
-                Some(_) => record.add_vain_wait(credit),
+            self.learn(at, &shape, |record, credit| match wait.timed_out_ms {
+                Some(_) => record.add_wait_timeout(credit),
                 None => record.add_paid_wait(),
             });
         }
         self.update(&at.name(Kind::Prefix, prefix_of(&shape.text)), USES_PER_WAIT, at.now_ms, |prefix| {
             prefix.counts.waits += 1;
-            prefix.counts.vain_waits += u64::from(wait.vain_ms.is_some());
-            prefix.counts.vain_wait_ms += wait.vain_ms.unwrap_or(0);
+            prefix.counts.wait_timeouts += u64::from(wait.timed_out_ms.is_some());
+            prefix.counts.timed_out_wait_ms += wait.timed_out_ms.unwrap_or(0);
         });
     }
 
-    /// The prefixes that have had waits or have stopped shapes, those with the longest waits in vain first.
+    /// The prefixes that have had waits or have stopped shapes, those with the most time lost in wait timeouts first.
     pub fn prefixes(&self, now_ms: u64) -> Vec<PrefixWaits> {
         let matters = |entry: &&Entry| entry.counts.waits > 0 || entry.record.has_stopped(now_ms);
         let mut entries = Vec::new();
@@ -193,7 +193,7 @@ impl KeyShapes {
             }
         }
         let mut rows: Vec<PrefixWaits> = rows.into_values().collect();
-        rows.sort_by_key(|row| std::cmp::Reverse((row.counts.vain_wait_ms, row.stopped_shapes.len())));
+        rows.sort_by_key(|row| std::cmp::Reverse((row.counts.timed_out_wait_ms, row.stopped_shapes.len())));
         rows
     }
 
@@ -207,18 +207,19 @@ impl KeyShapes {
     }
 
     /// Adds an experience to the record of a shape, and its first one also to those of its families. `add` gets the credit
-    /// that a wait in vain would cost the record.
+    /// that a wait timeout would cost the record.
     fn learn(&self, at: KeyAt<'_>, shape: &EntryName, add: impl Fn(&mut Record, u8)) {
         let was_tried = self.update(shape, USES_PER_WAIT, at.now_ms, |entry| {
             let was_tried = entry.record.is_tried();
-            add(&mut entry.record, VAIN_KEY_CREDIT);
+            add(&mut entry.record, TIMED_OUT_KEY_CREDIT);
             was_tried
         });
         if was_tried {
             return;
         }
         for family in families_of(&shape.text) {
-            let credit = if family.is_narrow { NARROW_VAIN_SHAPE_CREDIT } else { VAIN_SHAPE_CREDIT };
+            let credit =
+                if family.is_narrow { NARROW_TIMED_OUT_SHAPE_CREDIT } else { TIMED_OUT_SHAPE_CREDIT };
             self.update(&at.name(Kind::Family, family.text), USES_PER_WAIT, at.now_ms, |entry| {
                 add(&mut entry.record, credit);
                 self.has_stopped_family.fetch_or(entry.record.has_stopped(at.now_ms), Ordering::Relaxed);

@@ -11,13 +11,13 @@ const COST_DECAY_PARTS: u64 = 8;
 /// Each key whose wait has paid adds one to the credit, and waiting stops when that is used up.
 const FIRST_CREDIT: u8 = 8;
 const CREDIT_MAX: u8 = 24;
-/// The credit that a key with waits in vain costs its shape. So a new shape stops after two such keys, and waiting
+/// The credit that a key with wait timeouts costs its shape. So a new shape stops after two such keys, and waiting
 /// goes on only while four of five keys are filled in time.
-pub(super) const VAIN_KEY_CREDIT: u8 = 4;
-/// The credit that a new shape with waits in vain costs each of its families. A narrow one stops first, which spares
+pub(super) const TIMED_OUT_KEY_CREDIT: u8 = 4;
+/// The credit that a new shape with wait timeouts costs each of its families. A narrow one stops first, which spares
 /// the other keys of the wide one.
-pub(super) const VAIN_SHAPE_CREDIT: u8 = 1;
-pub(super) const NARROW_VAIN_SHAPE_CREDIT: u8 = 2;
+pub(super) const TIMED_OUT_SHAPE_CREDIT: u8 = 1;
+pub(super) const NARROW_TIMED_OUT_SHAPE_CREDIT: u8 = 2;
 /// Waiting begins again after 2^n keys with needless loads, if it has stopped n times.
 const STOPS_MAX: u8 = 8;
 
@@ -114,7 +114,7 @@ impl Record {
         }
     }
 
-    pub(super) fn add_vain_wait(&mut self, credit: u8) {
+    pub(super) fn add_wait_timeout(&mut self, credit: u8) {
         self.is_tried = true;
         if (1..=credit).contains(&self.credit) {
             self.stops = (self.stops + 1).min(STOPS_MAX);

@@ -28,8 +28,8 @@ use crate::replication::error::RequestRefused;
 use crate::replication::stream::MESSAGE_BYTES;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{self, CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
-use crate::slots::followed::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
+use crate::slots::replica_slots::CopiesOf;
 use crate::task_yield::FlashAllowance;
 use crate::transport::frame::PeerHello;
 use crate::transport::peer_error::PeerError;
@@ -330,7 +330,7 @@ impl ReplicaReceiver {
         // An incomplete copy stays if the request names it, or if it began after the request was sent. Streams and
         // copies share their numbers, which shows the latter.
         let copying = if last_copy == copy || last_copy > stream {
-            present.followed.without(&present.complete)
+            present.replica_slots.without(&present.complete)
         } else {
             primary.expected_bytes.store(0, Ordering::Relaxed);
             SlotSet::default()

@@ -119,11 +119,11 @@ impl Files {
         Some(Self { snapshot, log, written })
     }
 
-    fn refusal(&self, names: &AppendOnly, verdict: &str) -> anyhow::Error {
+    fn refusal(&self, names: &AppendOnly, relation: &str) -> anyhow::Error {
         let place = names.request.as_deref().unwrap_or("dir");
         let log = self.log.display();
         anyhow!(
-            "{place}: {log} {verdict} {} lacks, and Larder reads only snapshots; start Redis once more with appendonly yes \
+            "{place}: {log} {relation} {} lacks, and Larder reads only snapshots; start Redis once more with appendonly yes \
              and stop it {} idle seconds later with SHUTDOWN SAVE, or remove {log} to start without those changes",
             self.snapshot.display(),
             FORK_SECONDS + 2

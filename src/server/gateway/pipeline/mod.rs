@@ -17,7 +17,7 @@
 //! - SELECT waits until nothing is pending, so no request overtakes one of another database.
 //! - A read whose upstream was lost is not retried if a later write may have been executed.
 //!
-//! A read whose upstream has failed or is silent may be answered by a replica (see `detours`).
+//! A read whose upstream has failed or is silent may be answered by a replica (see `hedged_reads`).
 //!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
 //! of the client wait. A read that waits under GUARD is repeated instead (see `fills`).
@@ -31,8 +31,8 @@
 //! `Config::backlog_bytes`, except for the first request.
 
 mod dedicated;
-mod detours;
 mod fills;
+mod hedged_reads;
 mod retries;
 mod room;
 mod wait;
@@ -417,13 +417,14 @@ impl Pipeline {
         let view = self.current_view(context.worker);
         let mut sent = true;
         let rules = context.worker.rules.current(&context.worker.hub.rules);
-        let meets_leases = request.asks_to_wait || rules.is_some_and(RuleReader::has_guard);
-        let client = meets_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
+        let meets_fill_leases = request.asks_to_wait || rules.is_some_and(RuleReader::has_guard);
+        let client =
+            meets_fill_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
         // GETLEASE counts as a write, and may be part of a transaction.
-        let may_take_lease = meets_leases || request.writes;
+        let may_take_fill_lease = meets_fill_leases || request.writes;
         for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
             part.client = client;
-            part.user = may_take_lease.then(|| Caller::of(context.session, &mut self.caller));
+            part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
             // A transaction may flush the database that it runs in.
             let may_be_logged = part.slot().is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
@@ -543,7 +544,7 @@ impl Pipeline {
             self.send_watch(context, key, part);
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
-            // The upstream may never have room again. An unsent part can still go to the next owner, or take a detour.
+            // The upstream may never have room again. An unsent part can still go to the next owner, or be hedged.
             if upstream.is_jammed(self.backlog_bytes) {
                 part.state = PartState::Unsent;
                 return false;

@@ -151,7 +151,7 @@ impl Pipeline {
                     }
                     part.state = PartState::Unsent;
                     increment(&context.worker.hub.cluster.gateway.retries);
-                    if !self.begin_detour(context, view, proto, request.kind, part)
+                    if !self.begin_hedged_read(context, view, proto, request.kind, part)
                         && !self.send_part(context, view, proto, &mut request.kind, part)
                     {
                         self.schedule_retry();

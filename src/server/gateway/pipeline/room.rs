@@ -27,7 +27,7 @@ impl Pipeline {
     }
 
     /// Whether the necessary upstreams accept more requests. A read does not wait for a jammed one: it stays unsent, and
-    /// its retry can take a detour.
+    /// its retry can be hedged.
     pub(super) fn has_room(
         &mut self,
         context: &GatewayContext<'_>,

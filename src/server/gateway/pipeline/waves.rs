@@ -1,4 +1,5 @@
-//! Transactions over several slots: sends their parts wave by wave. No other request of the client is pending then.
+//! Transactions over several slots: sends their parts in *waves*, each of which has the parts that may run at the same time.
+//! No other request of the client is pending then.
 
 use super::{Pipeline, request_kind};
 use crate::gateway::context::GatewayContext;

@@ -138,7 +138,7 @@ impl Copying {
         let slots = migrating_slots();
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
         for &slot in &slots {
-            keyspace.follow_slot(slot, true);
+            keyspace.set_replica_slot(slot, true);
         }
         Self {
             export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
@@ -335,7 +335,7 @@ fn a_collection_is_never_shown_without_its_value() {
     let Replica { keyspace, mut import, .. } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     for slot in migrating_slots() {
         let shard = keyspace.shard_map().shard_of(slot);
-        SlotRole::new(keyspace.lock(shard).db(0), local_slot(&keyspace, slot)).set_followed(true);
+        SlotRole::new(keyspace.lock(shard).db(0), local_slot(&keyspace, slot)).set_replica(true);
     }
     let name = format!("{}set", MIGRATING[0]);
     let is_over = AtomicBool::new(false);

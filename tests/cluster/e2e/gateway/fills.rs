@@ -37,9 +37,9 @@ fn advance_clocks(cluster: &Cluster, ms: u64) {
     }
 }
 
-/// Takes the lease of a key, and returns its token.
+/// Takes the fill lease of a key, and returns its token.
 #[track_caller]
-fn take_lease(loader: &mut Client, key: &str) -> String {
+fn take_fill_lease(loader: &mut Client, key: &str) -> String {
     let reply = loader.line(&format!("GETLEASE {key} LEASE 600000 WAIT 60000"));
     reply.to_string().rsplit('"').nth(1).expect("a token").to_owned()
 }
@@ -51,7 +51,7 @@ fn a_wait_ends_at_client_unblock_and_when_the_client_leaves() {
     let key = key_of(&cluster, 1);
     let mut owner = cluster.connect(1);
     let mut loader = connect(&cluster, 0);
-    take_lease(&mut loader, &key);
+    take_fill_lease(&mut loader, &key);
     for (read, miss) in
         [(format!("GETLEASE {key} WAIT 60000"), r#"["miss", nil, nil]"#), (format!("GET {key}"), "nil")]
     {
@@ -78,7 +78,7 @@ fn a_wait_ends_at_client_unblock_and_when_the_client_leaves() {
 }
 
 #[test]
-fn a_rename_between_nodes_revokes_leases_and_removes_a_stale_source() {
+fn a_rename_between_nodes_revokes_fill_leases_and_removes_a_stale_source() {
     let cluster = start(&["--cluster-replicas", "0", "--enable-debug-command", "yes"]);
     let source = key_of(&cluster, 1);
     let target = key_of(&cluster, 2);
@@ -86,7 +86,7 @@ fn a_rename_between_nodes_revokes_leases_and_removes_a_stale_source() {
     for command in ["RENAME", "RENAMENX"] {
         client.check(&format!("SET {source} old EX 1 STALE 1000"), "OK");
         advance_clocks(&cluster, 2_000);
-        let token = take_lease(&mut client, &source);
+        let token = take_fill_lease(&mut client, &source);
         client.check(&format!("COPY {source} {target}"), "0");
         client.check(&format!("GETLEASE {source}"), r#"["stale", "old", nil]"#);
         client.check(&format!("{command} {source} {target}"), "-ERR no such key");
@@ -96,7 +96,7 @@ fn a_rename_between_nodes_revokes_leases_and_removes_a_stale_source() {
     }
     for (command, reply) in [("COPY", "1"), ("RENAME", "OK")] {
         client.check(&format!("SET {source} new"), "OK");
-        let token = take_lease(&mut client, &target);
+        let token = take_fill_lease(&mut client, &target);
         client.check(&format!("{command} {source} {target}"), reply);
         client.check_all(&format!("SET {target} old LEASE {token} => nil\nDEL {target} => 1"));
     }
@@ -145,13 +145,13 @@ fn readers_wait_for_a_fill_without_holding_up_the_link() {
     begin_wait(&mut reader, &mut owner, &format!("GET {key}"));
     advance_clocks(&cluster, 500);
     reader.expect("nil");
-    assert!(owner.line("INFO stats").text().contains("vain_fill_waits:1\r\n"));
-    wait_until("the gateway's node shows the owner's wait in vain", || {
-        cluster.connect(0).line("OVERVIEW").text().contains(r#""vain_waits":1"#)
+    assert!(owner.line("INFO stats").text().contains("fill_wait_timeouts:1\r\n"));
+    wait_until("the gateway's node shows the owner's wait timeout", || {
+        cluster.connect(0).line("OVERVIEW").text().contains(r#""wait_timeouts":1"#)
     });
 
     // A later request does not end the wait for which a client has asked.
-    let token = take_lease(&mut loader, &key);
+    let token = take_fill_lease(&mut loader, &key);
     begin_wait(&mut reader, &mut owner, &format!("GETLEASE {key} WAIT 100"));
     advance_clocks(&cluster, 100);
     reader.expect(r#"["miss", nil, nil]"#);
@@ -171,7 +171,7 @@ fn a_wait_ends_with_its_permission_and_causes_no_traffic() {
     let mut loader = connect(&cluster, 0);
     for read in [format!("GETLEASE {key} WAIT 600000"), format!("GET {key}"), format!("MGET other {key}")] {
         loader.check("ACL SETUSER shop on nopass +@all ~*", "OK");
-        let token = take_lease(&mut loader, &key);
+        let token = take_fill_lease(&mut loader, &key);
         let mut reader = connect(&cluster, 0);
         reader.check("AUTH shop any", "OK");
         begin_wait(&mut reader, &mut owner, &read);
@@ -181,7 +181,7 @@ fn a_wait_ends_with_its_permission_and_causes_no_traffic() {
         loader.check(&format!("DEL {key}"), "1");
     }
 
-    let token = take_lease(&mut loader, &key);
+    let token = take_fill_lease(&mut loader, &key);
     let mut readers: Vec<Client> = (0..200).map(|_| connect(&cluster, 0)).collect();
     owner.check("CONFIG RESETSTAT", "OK");
     for reader in &mut readers {
@@ -200,15 +200,15 @@ fn a_wait_ends_with_its_permission_and_causes_no_traffic() {
 }
 
 #[test]
-fn a_flood_ends_no_lease_of_another_user_of_the_same_link() {
+fn a_flood_ends_no_fill_lease_of_another_user_of_the_same_link() {
     let cluster = start(&["--threads", "1", "--maxmemory", "64mb", "--cluster-replicas", "0"]);
     let mut loader = connect(&cluster, 0);
     loader.check("ACL SETUSER guest on nopass +@all ~*", "OK");
     let keys = [0, 1].map(|node| key_of(&cluster, node));
-    let tokens = keys.each_ref().map(|key| take_lease(&mut loader, key));
+    let tokens = keys.each_ref().map(|key| take_fill_lease(&mut loader, key));
     for key in &keys {
         for number in 0..50 {
-            // A connection would only displace its own leases.
+            // A connection would only displace its own fill leases.
             let mut flooder = connect(&cluster, 0);
             flooder.check("AUTH guest any", "OK");
             let wait = if number % 2 == 0 { "WAIT 100" } else { "" };

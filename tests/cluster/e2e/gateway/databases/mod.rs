@@ -296,8 +296,8 @@ fn a_reader_waits_for_a_fill_in_its_database() {
     for database in DATABASES {
         let mut loader = connect_to(&cluster, 0, database);
         let mut reader = connect_to(&cluster, 0, database);
-        let lease = loader.line("GETLEASE k LEASE 600000");
-        let token = lease.to_string().rsplit('"').nth(1).expect("a token").to_owned();
+        let fill_lease = loader.line("GETLEASE k LEASE 600000");
+        let token = fill_lease.to_string().rsplit('"').nth(1).expect("a token").to_owned();
         reader.send_line("GETLEASE k WAIT 60000");
         wait_for_blocked(&mut loader, 1);
         loader.check(&format!("SET k {database} LEASE {token}"), "OK");

@@ -101,7 +101,7 @@ fn clients_follow_their_databases() {
     }
 }
 
-/// The new owner knows neither the leases nor the deletions of the old one, and no reply may depend on them.
+/// The new owner knows neither the fill leases nor the deletions of the old one, and no reply may depend on them.
 #[test]
 fn a_move_changes_no_fill_after_a_deletion() {
     let cluster = start(&["--cluster-replicas", "0"]);
@@ -111,11 +111,11 @@ fn a_move_changes_no_fill_after_a_deletion() {
     loader.check("PREFIX SET guarded: DB 1 GUARD yes", "OK");
     for owner in [0, 1] {
         loader.check(&format!("GET guarded:{owner}"), "nil");
-        let token = loader.line(&format!("GETLEASE leased:{owner} LEASE 600000")).items()[2].text();
-        writer.check(&format!("DEL guarded:{owner} leased:{owner}"), "0");
+        let token = loader.line(&format!("GETLEASE loading:{owner} LEASE 600000")).items()[2].text();
+        writer.check(&format!("DEL guarded:{owner} loading:{owner}"), "0");
         move_database(&cluster, 1, owner);
         loader.check_all(&format!(
-            "SET leased:{owner} old LEASE {token}        => nil
+            "SET loading:{owner} old LEASE {token}        => nil
              SET guarded:{owner} old PXAT 99999999999999 => OK
              PEXPIRETIME guarded:{owner}                 => 99999999999999"
         ));

@@ -22,15 +22,15 @@ impl World {
         let copy = self.hosts.len();
         self.add_host_with(true);
         self.hosts[copy].copy_directory(&self.hosts[original]);
-        self.hosts[copy].has_double = true;
+        self.hosts[copy].has_duplicate = true;
         copy
     }
 
-    /// Waits until a process has failed. Its reason must name the machine of its double.
+    /// Waits until a process has failed. Its reason must name the machine of its duplicate.
     #[track_caller]
-    pub fn wait_for_exit(&mut self, number: usize, double: usize) {
+    pub fn wait_for_exit(&mut self, number: usize, duplicate: usize) {
         self.wait(EXIT_MS, "the process exits", |world| world.hosts[number].failure.is_some());
-        let address = format!("at {}:", self.sim.lookup(self.hosts[double].name.as_str()));
+        let address = format!("at {}:", self.sim.lookup(self.hosts[duplicate].name.as_str()));
         let failure = &self.hosts[number].failure;
         assert!(failure.as_ref().is_some_and(|reason| reason.contains(&address)), "{failure:?}");
     }
@@ -61,7 +61,7 @@ pub fn a_copy_replaces_an_isolated_node_after_its_lease(seed: u64) {
     let roles = world.roles();
     let original = case_of(seed, &[roles.followers[0], roles.leader]);
     let copy = world.add_copy(original);
-    world.hosts[original].has_double = true;
+    world.hosts[original].has_duplicate = true;
     let others = world.all_except(&[original]);
     // A partition of the simulation refuses connections, as the port of a process that has ended does.
     for other in &others {

@@ -1,11 +1,11 @@
-//! Doubles: two processes with one node id, because one of them has a copy of the other's directory (R17).
+//! Duplicate nodes: two processes with one node id, because one of them has a copy of the other's directory (R17).
 //!
 //! A process cannot tell a copy from a restart by its files. So it is the member's address in the slot table that decides:
-//! while another process of the node answers there, the new one is a double.
+//! while another process of the node answers there, the new one is a duplicate node.
 //!
-//! - The other nodes refuse the connections of a double and ignore its address, so it takes no part in Raft, gossip or
+//! - The other nodes refuse the connections of a duplicate node and ignore its address, so it takes no part in Raft, gossip or
 //!   the slot table. They send it their table, because it may have none.
-//! - A double exits, and so does a process that the table has replaced by a later one.
+//! - A duplicate node exits, and so does a process that the table has replaced by a later one.
 //! - After a restart the address is closed or belongs to the new process, which costs one handshake. A firewall that
 //!   rejects the connections of all nodes to the member looks the same.
 //! - If the address is silent, the new process votes, because all machines may have new addresses. It takes the place of
@@ -32,7 +32,7 @@ enum Succession {
     /// The member's address does not answer.
     Unknown,
     /// Another process of the node answers there.
-    Double,
+    DuplicateNode,
     /// The member is a later process.
     Replaced,
 }
@@ -48,7 +48,7 @@ async fn succession(node: &Node, member: &Member, process: NodeProcess) -> Succe
     }
     match node.rpc().pool().identify(member.peer_address).await {
         // It need not be the member: the table of a copy is older than the last restart of its original.
-        Occupant::Process(found) if found.id == process.id && found != process => Succession::Double,
+        Occupant::Process(found) if found.id == process.id && found != process => Succession::DuplicateNode,
         Occupant::Process(_) | Occupant::None => Succession::Successor,
         Occupant::Unknown => Succession::Unknown,
     }
@@ -110,7 +110,7 @@ async fn wait_for_end(node: &Node, member: &Member) -> Result<(), String> {
     let mut tables = node.ownership().subscribe();
     loop {
         match succession(node, member, node.process()).await {
-            Succession::Double => {
+            Succession::DuplicateNode => {
                 return Err(format!(
                     "node {id} runs already at {address}: two processes have its id, {advice}"
                 ));

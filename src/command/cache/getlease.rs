@@ -1,9 +1,9 @@
 //! GETLEASE and UNLEASE: a read that chooses the one client which loads a missing, stale or expiring value.
 //!
-//! The token of a lease is a random number. So a token of another node, of an earlier process or of an earlier lease is
+//! The token of a fill lease is a random number. So a token of another node, of an earlier process or of an earlier fill lease is
 //! unknown without any agreement. [`fill`](super::fill) checks it for SET.
 
-use crate::cache::fill::{TOKEN_DIGITS, lease_of_token, open_lease};
+use crate::cache::fill::{TOKEN_DIGITS, fill_lease_of_token, open_fill_lease};
 use crate::cache::refresh::is_refresh_time;
 use crate::core::context::Cx;
 use crate::core::pending_wait::FillWait;
@@ -22,14 +22,14 @@ use larder_resp::error::Error;
 use larder_resp::shape::Shape;
 use larder_store::key::Key;
 use larder_store::observe::fill_leases::{FillLease, Grant};
-use larder_store::observe::fill_registry::LEASED_KEY_BYTES_MAX;
+use larder_store::observe::fill_registry::FILL_LEASE_KEY_BYTES_MAX;
 
-/// Length of a lease without the option LEASE.
-const LEASE_MS: u64 = 5_000;
+/// Length of a fill lease without the option LEASE.
+const FILL_LEASE_MS: u64 = 5_000;
 /// Largest value of LEASE and WAIT.
 const TIME_MAX_MS: u64 = 600_000;
 
-/// Rows of the command table. Both commands count as writes: only a primary has leases, and a user who cannot fill a key
+/// Rows of the command table. Both commands count as writes: only a primary has fill leases, and a user who cannot fill a key
 /// must not keep others from it. Replicas get nothing of them, so their replies do not wait.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("getlease", getlease)
@@ -60,27 +60,27 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
-        .summary("Returns a lease of GETLEASE without a value, so that another client can load the key.")
+        .summary("Returns a fill lease of GETLEASE without a value, so that another client can load the key.")
         .args(&[Arg::key("key", 0), Arg::string("token")])
         .reply(Shape::Integer)
         .finish(),
 ];
 
 /// The options of GETLEASE.
-struct LeaseOptions {
-    lease_ms: u64,
+struct GetleaseOptions {
+    fill_lease_ms: u64,
     wait_ms: u64,
 }
 
-impl LeaseOptions {
+impl GetleaseOptions {
     /// Parses the words after the key. The last value of a repeated option counts.
     fn parse(words: Args<'_>) -> Result<Self, Error> {
-        let mut options = Self { lease_ms: LEASE_MS, wait_ms: 0 };
+        let mut options = Self { fill_lease_ms: FILL_LEASE_MS, wait_ms: 0 };
         let mut words = words.iter();
         while let Some(word) = words.next() {
             let number = words.next().ok_or(Error::Syntax)?;
             if word.eq_ignore_ascii_case(b"lease") {
-                options.lease_ms = parse_time_ms("LEASE", number, 1)?;
+                options.fill_lease_ms = parse_time_ms("LEASE", number, 1)?;
             } else if word.eq_ignore_ascii_case(b"wait") {
                 options.wait_ms = parse_time_ms("WAIT", number, 0)?;
             } else {
@@ -104,21 +104,28 @@ fn wait_position(args: Args<'_>) -> Option<usize> {
 }
 
 fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let options = LeaseOptions::parse(args.from_index(2))?;
-    if args[1].len() > LEASED_KEY_BYTES_MAX {
-        return Err(Error::err(format!("a key with a lease can have at most {LEASED_KEY_BYTES_MAX} bytes")));
+    let options = GetleaseOptions::parse(args.from_index(2))?;
+    if args[1].len() > FILL_LEASE_KEY_BYTES_MAX {
+        return Err(Error::err(format!(
+            "a key with a fill lease can have at most {FILL_LEASE_KEY_BYTES_MAX} bytes"
+        )));
     }
     if wait::has_waited(cx) {
         cx.data.stop_counting_reads();
     }
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let open =
-        cx.data.db(&key).observers().fill_lease(key.bytes).filter(|lease| lease.is_open(now_ms)).copied();
-    // A reader under GUARD has not promised a fill, so its lease does not keep this caller from loading a missing value.
-    let promised = open.filter(|lease| matches!(lease.terms.grant, Grant::Token(_)));
-    if let Some(lease) = promised
-        && waits_for_holder(cx, &key, &lease, options.wait_ms)?
+    let open = cx
+        .data
+        .db(&key)
+        .observers()
+        .fill_lease(key.bytes)
+        .filter(|fill_lease| fill_lease.is_open(now_ms))
+        .copied();
+    // A reader under GUARD has not promised a fill, so its fill lease does not keep this caller from loading a missing value.
+    let promised = open.filter(|fill_lease| matches!(fill_lease.terms.grant, Grant::Token(_)));
+    if let Some(fill_lease) = promised
+        && waits_for_holder(cx, &key, &fill_lease, options.wait_ms)?
     {
         // The miss counts when the client blocks. After a provisional reply, the gateway sends the request again.
         if cx.pending_wait.is_some() {
@@ -130,7 +137,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let rule = cx.data.rule(key.bytes);
     let db = cx.data.db(&key);
     let found = fresh.or_else(|| db.peek_stale(&key, now_ms));
-    let gets_lease = match fresh {
+    let gets_fill_lease = match fresh {
         Some(fresh) => open.is_none() && is_refresh_time(db, fresh, now_ms),
         None => promised.is_none(),
     };
@@ -142,10 +149,10 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     });
     write_value(cx.reply, db, found);
     if wait::has_waited(cx) {
-        // A waiter that gets the lease has not waited in vain: it is the only one to load.
-        cx.count_wait(rule, (found.is_none() && !gets_lease).then_some(options.wait_ms));
+        // A waiter that gets the fill lease has not timed out: it is the only one to load.
+        cx.count_wait(rule, (found.is_none() && !gets_fill_lease).then_some(options.wait_ms));
     }
-    if !gets_lease {
+    if !gets_fill_lease {
         if found.is_some() && (fresh.is_none() || wait::has_waited(cx)) {
             cx.worker.stats.saved_loads.add(1);
         }
@@ -153,7 +160,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let token = cx.worker.rng.next_u64();
-    open_lease(cx, &key, Grant::Token(token), options.lease_ms, WAIT_MAX_MS);
+    open_fill_lease(cx, &key, Grant::Token(token), options.fill_lease_ms, WAIT_MAX_MS);
     cx.reply.bulk_display(format_args!("{token:0TOKEN_DIGITS$x}"));
     if let (Some(rule), Some(_)) = (rule, fresh) {
         rule.stats.early_refreshes.increment();
@@ -162,13 +169,18 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Makes a caller wait that would get neither a value nor a token. Returns whether that has ended the request.
-fn waits_for_holder(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, wait_ms: u64) -> Result<bool, Error> {
+fn waits_for_holder(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    fill_lease: &FillLease,
+    wait_ms: u64,
+) -> Result<bool, Error> {
     let db = cx.data.db(key);
     if wait_ms == 0 || db.peek_live(key, cx.now_ms).is_some() || db.peek_stale(key, cx.now_ms).is_some() {
         return Ok(false);
     }
-    // If the holder has died, a waiter takes over at the end of the lease.
-    let fill = FillWait { recheck_ms: lease.terms.period.end_ms(), ends_at_input: false };
+    // If the holder has died, a waiter takes over at the end of the fill lease.
+    let fill = FillWait { recheck_ms: fill_lease.terms.period.end_ms(), ends_at_input: false };
     let outcome = wait::wait_for_fill(cx, &[key.bytes], wait_ms, fill)?;
     if outcome == FillOutcome::Provisional {
         cx.reply.array(3);
@@ -182,7 +194,7 @@ fn waits_for_holder(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, wait_ms: 
 fn unlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let db = cx.data.db(&key);
-    let is_held = lease_of_token(db, &key, &args[2], cx.now_ms).is_some();
+    let is_held = fill_lease_of_token(db, &key, &args[2], cx.now_ms).is_some();
     if is_held {
         db.fill_leases().close(key.bytes);
     }

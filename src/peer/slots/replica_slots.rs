@@ -1,4 +1,4 @@
-//! Followed slots: the hidden copies that this node has as a replica, or as the target of a migration.
+//! Replica slots: the hidden copies that this node has as a replica, or as the target of a migration.
 //!
 //! A copy belongs to one epoch of one primary's ownership (R5). It passes into the next epoch if the slot table says
 //! that the new owner continues with those keys, and names this node as the owner or as in sync. Otherwise it ends.
@@ -17,7 +17,7 @@ use larder_cluster::slot_table::SlotTable;
 pub struct CopiesOf {
     /// [`SlotOwnership::copies_revision`] at the time of the call.
     pub revision: u64,
-    pub followed: SlotSet,
+    pub replica_slots: SlotSet,
     pub complete: SlotSet,
 }
 
@@ -55,16 +55,16 @@ impl SlotOwnership {
         // After a hand-over, the keys of the former owner are a complete copy (R16).
         let demoted = lost.intersection(&continued);
         for slot in demoted.iter() {
-            self.hub.keyspace.follow_slot(slot, true);
+            self.hub.keyspace.set_replica_slot(slot, true);
         }
-        copies.followed = copies.followed.union(&demoted);
+        copies.replica_slots = copies.replica_slots.union(&demoted);
         copies.complete = copies.complete.union(&demoted);
         // An incomplete copy ends with its epoch, because the new owner does not continue it.
         let carried = copies.complete.intersection(&continued);
-        let valid = copies.followed.intersection(&unchanged).union(&carried);
+        let valid = copies.replica_slots.intersection(&unchanged).union(&carried);
         let expected = expected_slots(&table, id).intersection(&unchanged);
         copies.arriving = copies.arriving.intersection(&expected);
-        let ended = copies.followed.union(lost).without(&valid);
+        let ended = copies.replica_slots.union(lost).without(&valid);
         self.retire(state, &ended);
         self.purge_outdated(state, &owned);
     }
@@ -82,10 +82,10 @@ impl SlotOwnership {
         let keyspace = &self.hub.keyspace;
         // A recovery may have made a database unused again. Its old keys are no valid copy.
         for slot in new.without(&state.claimed).iter().filter(|slot| keyspace.slot_len(*slot) == 0) {
-            keyspace.follow_slot(slot, true);
+            keyspace.set_replica_slot(slot, true);
             state.dirty.remove(slot);
             state.copies.outdated.remove(slot);
-            state.copies.followed.insert(slot);
+            state.copies.replica_slots.insert(slot);
             state.copies.complete.insert(slot);
         }
     }
@@ -116,8 +116,8 @@ impl SlotOwnership {
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
         debug_assert!(
-            state.copies.complete.is_subset(&state.copies.followed),
-            "only a followed slot has a complete copy"
+            state.copies.complete.is_subset(&state.copies.replica_slots),
+            "only a replica slot has a complete copy"
         );
         state.copies.revision += 1;
         self.changes.send_replace(());
@@ -144,8 +144,8 @@ impl SlotOwnership {
         // Until now, the losses themselves have kept clients from reading the copies.
         self.hub.cluster.router.set_copies(&SlotSet::default());
         let databases = self.hub.keyspace.take_copy_losses();
-        let followed = state.copies.followed.iter();
-        let lost = followed.filter(|slot| databases >> slot.database() & 1 != 0).collect();
+        let replica_slots = state.copies.replica_slots.iter();
+        let lost = replica_slots.filter(|slot| databases >> slot.database() & 1 != 0).collect();
         self.discard(state, &lost);
     }
 
@@ -187,7 +187,7 @@ impl SlotOwnership {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
         let copies = &state.copies;
-        let stored = copies.followed.union(&copies.outdated);
+        let stored = copies.replica_slots.union(&copies.outdated);
         // The mean size of a hash slot says nothing about a database.
         let databases_bytes = keyspace.all_databases_bytes();
         let missing = copies.planned.hash_part().len().saturating_sub(stored.hash_part().len()) as u64;
@@ -234,7 +234,7 @@ impl SlotOwnership {
         }
         let mut unchecked = SlotSet::default();
         for slot in slots.iter() {
-            keyspace.follow_slot(slot, true);
+            keyspace.set_replica_slot(slot, true);
             state.copies.take(slot);
             if keyspace.slot_len(slot) > 0 {
                 unchecked.insert(slot);
@@ -242,7 +242,7 @@ impl SlotOwnership {
         }
         state.dirty = state.dirty.without(slots);
         state.copies.outdated = state.copies.outdated.without(slots);
-        state.copies.followed = state.copies.followed.union(slots);
+        state.copies.replica_slots = state.copies.replica_slots.union(slots);
         self.publish_copies(&mut state);
         Some(unchecked)
     }
@@ -255,8 +255,8 @@ impl SlotOwnership {
     }
 
     /// The slots of which this node has a copy, complete or not.
-    pub(crate) fn followed(&self) -> SlotSet {
-        self.state.lock().copies.followed.clone()
+    pub(crate) fn replica_slots(&self) -> SlotSet {
+        self.state.lock().copies.replica_slots.clone()
     }
 
     /// The copies of the slots that a node owns by the current table.
@@ -266,11 +266,11 @@ impl SlotOwnership {
 
     pub(super) fn present_copies(&self, state: &mut OwnershipState, primary: NodeId) -> CopiesOf {
         self.drop_flushed_copies(state);
-        let followed = state.copies.followed.intersection(&state.view.table.owned_slots(primary));
+        let replica_slots = state.copies.replica_slots.intersection(&state.view.table.owned_slots(primary));
         CopiesOf {
             revision: state.copies.revision,
-            complete: state.copies.complete.intersection(&followed),
-            followed,
+            complete: state.copies.complete.intersection(&replica_slots),
+            replica_slots,
         }
     }
 
@@ -278,7 +278,7 @@ impl SlotOwnership {
     pub fn complete_copies(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
         // A new table may have ended the copies since the caller has checked them.
-        state.copies.complete = state.copies.complete.union(slots).intersection(&state.copies.followed);
+        state.copies.complete = state.copies.complete.union(slots).intersection(&state.copies.replica_slots);
         self.publish_copies(&mut state);
     }
 
@@ -286,17 +286,17 @@ impl SlotOwnership {
     /// Copies also stay while this node may still become their owner.
     pub fn release_copies(&self, primary: NodeId, kept: &SlotSet) {
         let mut state = self.state.lock();
-        let followed = self.present_copies(&mut state, primary).followed;
+        let replica_slots = self.present_copies(&mut state, primary).replica_slots;
         let needed = state.view.table.in_sync_slots(self.process.id).union(&state.copies.arriving);
-        self.retire(&mut state, &followed.without(kept).without(&needed));
+        self.retire(&mut state, &replica_slots.without(kept).without(&needed));
         self.publish_copies(&mut state);
     }
 
     /// Ends copies that are damaged or do not fit, and purges their keys.
     pub fn discard_copies(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        let followed = state.copies.followed.intersection(slots);
-        self.discard(&mut state, &followed);
+        let replica_slots = state.copies.replica_slots.intersection(slots);
+        self.discard(&mut state, &replica_slots);
     }
 
     /// Prepares to take slots over from their primary: commands on them wait here, and so does FLUSHALL. Returns false

@@ -1,11 +1,11 @@
-//! Detours: reads whose upstream has failed or is silent ask the primary over another link, and then its replicas.
+//! Hedged reads: a read whose upstream has failed or is silent asks the primary over another link, and then its replicas.
 //!
 //! The primary comes first, because its shared upstream is also silent behind a write that waits for a replica. Its
 //! answer wins at any time. The answer of a replica counts only with the statements of the
 //! [witnesses](larder_cluster::slot_table::witnesses). A failed or silent link proves nothing, and only starts the
-//! detour. `src/cluster/README.md` has the rules R19 and R20.
+//! hedged read. `src/cluster/README.md` has the rules R19 and R20.
 //!
-//! A detour is a retry, so it starts when all earlier requests of its slot are done, and later ones wait for its end.
+//! A hedged read is a retry, so it starts when all earlier requests of its slot are done, and later ones wait for its end.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -39,11 +39,11 @@ use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::witnesses::{Audience, Statements};
 use larder_resp::reply::Proto;
 
-/// Time between two checks of a detour that waits.
+/// Time between two checks of a hedged read that waits.
 const CHECK: Duration = Duration::from_millis(GATEWAY_RETRY_MS);
 
 impl Pipeline {
-    /// Defers the reads that can take a detour, if their upstream has failed or is silent. So their first detour
+    /// Defers the reads that can be hedged, if their upstream has failed or is silent. So the first attempt
     /// begins without the pause of a retry, and also during an outage in which other requests fail at once.
     #[cold]
     pub(super) fn withdraw_reads(&mut self, context: &GatewayContext<'_>) {
@@ -58,7 +58,7 @@ impl Pipeline {
                 let Some(slot) = part.slot() else { continue };
                 let is_stuck = match &part.state {
                     PartState::Unsent | PartState::Deferred => continue,
-                    PartState::Sent(_) if part.has_taken_detour => false,
+                    PartState::Sent(_) if part.is_hedged => false,
                     // A slow command may be the reason for the silence, and must not run on two more links.
                     PartState::Sent(call) => call.has_failed() || call.is_overdue() && is_fast(part),
                     PartState::Done(_) => false,
@@ -77,8 +77,8 @@ impl Pipeline {
         }
     }
 
-    /// Sends a part again as a detour. Returns false if it cannot take one.
-    pub(super) fn begin_detour(
+    /// Sends a part again as a hedged read. Returns false if it cannot be hedged.
+    pub(super) fn begin_hedged_read(
         &self,
         context: &GatewayContext<'_>,
         view: &RoutingView,
@@ -89,7 +89,7 @@ impl Pipeline {
         let Some((slot, primary)) = route(context, view, kind, part) else { return false };
         let call = UpstreamCall::new(&self.notifier);
         part.state = PartState::Sent(Rc::clone(&call));
-        part.has_taken_detour = true;
+        part.is_hedged = true;
         let read = RequestPart {
             client: part.client,
             user: part.user.clone(),
@@ -101,13 +101,13 @@ impl Pipeline {
         let account = Rc::clone(&self.notifier.account);
         let copies_replies = self.notifier.copies_replies.get();
         spawn_local(async move {
-            // The replies of the detour must wake this task, and not that of the client.
+            // The replies of the hedged read must wake this task, and not that of the client.
             let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             let notifier = ReplyNotifier::new(waker, account);
             notifier.copies_replies.set(copies_replies);
-            let mut detour = Detour { pool, notifier, read, slot, primary, key, call };
-            let outcome = detour.run().await;
-            detour.call.complete(outcome);
+            let mut hedged_read = HedgedRead { pool, notifier, read, slot, primary, key, call };
+            let outcome = hedged_read.run().await;
+            hedged_read.call.complete(outcome);
         });
         true
     }
@@ -117,7 +117,7 @@ fn is_fast(part: &RequestPart) -> bool {
     with_request(part, |command, _| command.spec.has(FAST)).unwrap_or(false)
 }
 
-/// The slot and the primary of a part that can take a detour.
+/// The slot and the primary of a part that can be hedged.
 fn route<'a>(
     context: &GatewayContext<'_>,
     view: &'a RoutingView,
@@ -138,7 +138,7 @@ fn route<'a>(
 }
 
 /// One read on its way to the primary and the replicas.
-struct Detour {
+struct HedgedRead {
     pool: Rc<UpstreamPool>,
     notifier: Rc<ReplyNotifier>,
     read: RequestPart,
@@ -150,11 +150,11 @@ struct Detour {
     call: Rc<UpstreamCall>,
 }
 
-impl Detour {
+impl HedgedRead {
     /// Returns the result for the client's call: a reply, or a reason for a retry.
     async fn run(&mut self) -> CallOutcome {
         let mut outcome = CallOutcome::Unsent;
-        let upstream = self.pool.detour_upstream(self.key);
+        let upstream = self.pool.hedged_read_upstream(self.key);
         if self.has_room(&upstream) {
             self.read.send(&self.pool.hub, &upstream, &self.notifier);
             if let PartState::Sent(call) = &self.read.state {
