@@ -9,7 +9,7 @@
 # The stages that need no other image come first, as Docker without BuildKit builds in file order.
 
 # What both ways share: how the container behaves.
-FROM scratch AS shape
+FROM scratch AS common
 ARG VERSION=unknown
 LABEL org.opencontainers.image.title="larder" \
       org.opencontainers.image.version="${VERSION}" \
@@ -39,7 +39,7 @@ ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["redis-server"]
 
 # WORKDIR follows COPY in both stages, because it would create /data with another mode.
-FROM shape AS local
+FROM common AS local
 COPY rootfs /
 WORKDIR /data
 VOLUME /data
@@ -53,7 +53,7 @@ ARG BUILD_COMMIT
 COPY . .
 RUN docker/build --binary --into /out
 
-FROM shape
+FROM common
 COPY --from=build /out/rootfs /
 WORKDIR /data
 VOLUME /data

@@ -5,7 +5,7 @@
 //! a range may be reversed, and an escaped byte inside a class is case-sensitive. Unlike Redis, `**` matches the
 //! empty text, as `*` does.
 //!
-//! Matching is iterative and backtracks only to the last `*`. Plain backtracking takes `pattern.len() ×
+//! Matching is iterative and backtracks only to the last `*`. Naive backtracking takes `pattern.len() ×
 //! text.len()` steps on repetitive input. After `STEPS_A_BYTE` steps for each byte of the text, `matches_runs`
 //! takes over: it compares 64 pattern elements at a time.
 

@@ -259,7 +259,7 @@ pub const RAFT_MESSAGE_MAX_BYTES: usize = PEER_CONTROL_MAX_BYTES;
 pub const RAFT_STATE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Longest gossip message: chitchat's fit into a datagram.
 pub const GOSSIP_MESSAGE_MAX_BYTES: usize = 64 * 1024;
-/// Compressed blocks in a gossip message; each expands to at most 64 KiB.
+/// Compressed blocks of chitchat in a gossip message; each expands to at most 64 KiB.
 pub const GOSSIP_BLOCKS_MAX: usize = 64;
 /// Received gossip messages that await processing.
 pub const GOSSIP_INBOX_MAX: usize = 256;

@@ -22,7 +22,7 @@ const ARRAY_LINES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 64 * 1024;
 /// Maximum nesting of a reply, since `redis-protocol` decodes recursively. Redis's replies stay below ten levels.
 const REPLY_LEVELS_MAX: usize = 16;
-/// The first byte of a TLS record with an alert, which a TLS port sends in answer to a plain request.
+/// The first byte of a TLS record with an alert, which a TLS port sends in answer to an unencrypted request.
 const TLS_ALERT: u8 = 21;
 const INVALID_REPLY: &str = "invalid reply: is this a Redis-protocol port?";
 

@@ -109,7 +109,7 @@ pub struct SlotRouter {
     clustered: bool,
     served: Box<[AtomicU64]>,
     /// Slots whose keys have all arrived, while the table still names the source as the owner.
-    importing: Box<[AtomicU64]>,
+    arriving: Box<[AtomicU64]>,
     /// Slots of which this node is an in-sync replica.
     copied: SharedSlotSet,
     /// `CLOCK_BOOTTIME`, which includes suspension; `u64::MAX` without a cluster.
@@ -137,7 +137,7 @@ impl SlotRouter {
         Self {
             clustered,
             served: SlotSet::hash_slots().0.map(|word| AtomicU64::new(word & bits)).into(),
-            importing: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
+            arriving: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             copied: SharedSlotSet::default(),
             lease_until_ns: AtomicU64::new(bits),
             has_paused_slots: AtomicBool::new(false),
@@ -184,13 +184,13 @@ impl SlotRouter {
         self.is_leased(boot_ns + GATEWAY_LEASE_MARGIN_MS * 1_000_000)
     }
 
-    /// Whether slots are changing their owner: a migration from this node is paused, or slots are [being
-    /// imported](Self::set_importing). A command on all keys of the node must wait. Otherwise its change could
+    /// Whether slots are changing their owner: a migration from this node is paused, or slots are
+    /// [arriving](Self::set_arriving). A command on all keys of the node must wait. Otherwise its change could
     /// be lost between the two owners, or affect keys of the new one. Call it under the locks of all shards.
     pub fn is_ownership_changing(&self) -> bool {
         self.has_paused_slots.load(Ordering::Acquire)
             || self.is_stopped()
-            || self.importing.iter().any(|word| word.load(Ordering::Acquire) != 0)
+            || self.arriving.iter().any(|word| word.load(Ordering::Acquire) != 0)
     }
 
     /// Records whether slots are paused. Set it before the slots [stop being served](Self::stop_serving).
@@ -243,7 +243,7 @@ impl SlotRouter {
             return SlotLocation::Local;
         }
         let number = slot.number();
-        if self.importing[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0 {
+        if self.arriving[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0 {
             // The owner may already redirect here. Redirecting back would send the client in circles.
             return SlotLocation::Paused;
         }
@@ -282,9 +282,9 @@ impl SlotRouter {
     }
 
     /// Pauses commands on slots that are about to be served here, or ends that pause.
-    pub fn set_importing(&self, slots: &SlotSet, importing: bool) {
-        for (word, bits) in self.importing.iter().zip(&slots.0) {
-            match importing {
+    pub fn set_arriving(&self, slots: &SlotSet, is_arriving: bool) {
+        for (word, bits) in self.arriving.iter().zip(&slots.0) {
+            match is_arriving {
                 true => word.fetch_or(*bits, Ordering::AcqRel),
                 false => word.fetch_and(!*bits, Ordering::AcqRel),
             };
@@ -350,13 +350,13 @@ mod tests {
         let mut slots = SlotSet::default();
         let mut arrived = SlotSet::default();
         arrived.insert(slot(other));
-        router.set_importing(&arrived, true);
+        router.set_arriving(&arrived, true);
         assert_eq!(
             router.locate(views.current(&router), slot(other)),
             SlotLocation::Paused,
             "its keys have arrived"
         );
-        router.set_importing(&arrived, false);
+        router.set_arriving(&arrived, false);
         assert_eq!(
             router.locate(views.current(&router), slot(other)),
             SlotLocation::Remote(&member(1).client_address)
@@ -381,9 +381,9 @@ mod tests {
         router.set_has_paused_slots(false);
         let mut arrived = SlotSet::default();
         arrived.insert(slot(16383));
-        router.set_importing(&arrived, true);
+        router.set_arriving(&arrived, true);
         assert!(router.is_ownership_changing(), "at the target");
-        router.set_importing(&arrived, false);
+        router.set_arriving(&arrived, false);
         assert!(!router.is_ownership_changing());
     }
 

@@ -2,8 +2,8 @@
 //!
 //! EXEC locks the shards of all queued commands and watched keys, checks the watch flag, and runs the queue.
 //! Writers set the flag under the key's lock, so EXEC misses no change. A transaction with a script first takes the
-//! [turn](larder_hub::scripting::turn), because it cannot restart. So does one that may add much memory, because all
-//! share the room above `maxmemory`.
+//! [script lock](larder_hub::scripting::script_lock), because it cannot restart. So does one that may add much memory,
+//! because all share the room above `maxmemory`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use larder_hub::clients::flag;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("multi", multi)
@@ -44,7 +44,7 @@ pub const COMMANDS: &[Spec] = &[
         .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")
         .summary("Starts a transaction: EXEC will run the commands that follow.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("exec", exec)
         .arity(1)
@@ -55,7 +55,7 @@ pub const COMMANDS: &[Spec] = &[
         .gateway(GatewayRule::ThisNode)
         .complexity("Depends on the queued commands.")
         .summary("Runs the queued commands atomically.")
-        .reply(Shape::OneOf(&[Shape::Array(&Shape::Any), Shape::Null]))
+        .reply(Schema::OneOf(&[Schema::Array(&Schema::Any), Schema::Null]))
         .finish(),
     Spec::new("discard", discard_command)
         .arity(1)
@@ -66,7 +66,7 @@ pub const COMMANDS: &[Spec] = &[
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of queued commands.")
         .summary("Discards the queued commands and ends the transaction.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("watch", watch)
         .arity(-2)
@@ -78,7 +78,7 @@ pub const COMMANDS: &[Spec] = &[
         .complexity("O(1) per key.")
         .summary("Makes the next EXEC run nothing if one of the keys changes first.")
         .args(&[Arg::key("key", 0).multiple()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("unwatch", unwatch)
         .arity(1)
@@ -89,7 +89,7 @@ pub const COMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AnyNode)
         .complexity("O(1).")
         .summary("Stops watching all keys.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
 ];
 
@@ -171,8 +171,8 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
 
 fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
     let has_script = transaction.queue.iter().any(|(command, _)| command.spec.script.is_some());
-    let needs_turn = has_script || may_add_much(cx, transaction);
-    let _turn = if needs_turn { Some(locks::take_turn(cx)?) } else { None };
+    let needs_script_lock = has_script || may_add_much(cx, transaction);
+    let _script_lock = if needs_script_lock { Some(locks::take_script_lock(cx)?) } else { None };
     check_memory(cx, transaction, has_script).map_err(|error| Error::exec_aborted_by(&error))?;
     let mut shards = cx.data.shards_of(cx.slot);
     for (command, args) in &transaction.queue {

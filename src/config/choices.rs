@@ -374,9 +374,9 @@ mod tests {
     #[test]
     fn synonyms_are_read_and_never_printed() {
         let mut level = LogLevel::default();
-        level.assign(&ValueKind::Plain, "WARN").expect("a synonym");
-        assert_eq!(level.print(&ValueKind::Plain), "warning");
-        let why = level.assign(&ValueKind::Plain, "loud").expect_err("no such level");
+        level.assign(&ValueKind::Typed, "WARN").expect("a synonym");
+        assert_eq!(level.print(&ValueKind::Typed), "warning");
+        let why = level.assign(&ValueKind::Typed, "loud").expect_err("no such level");
         assert_eq!(
             why.to_string(),
             "argument(s) must be one of the following: debug, verbose, notice, warning, error, nothing"
@@ -402,9 +402,9 @@ mod tests {
             ("", ""),
         ] {
             let mut events = KeyspaceEvents::default();
-            events.assign(&ValueKind::Plain, given).expect(given);
-            assert_eq!(events.print(&ValueKind::Plain), printed);
+            events.assign(&ValueKind::Typed, given).expect(given);
+            assert_eq!(events.print(&ValueKind::Typed), printed);
         }
-        assert!(KeyspaceEvents::default().assign(&ValueKind::Plain, "KQ").is_err());
+        assert!(KeyspaceEvents::default().assign(&ValueKind::Typed, "KQ").is_err());
     }
 }

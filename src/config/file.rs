@@ -149,8 +149,8 @@ pub(super) fn is_withheld(param: &Param, overridden: &[&str]) -> bool {
 /// The comment above a parameter. It omits the type where the value shows it.
 fn comment_for(param: &Param, value: &Value) -> String {
     let expects = param.expects();
-    let plain = value.is_bool() || expects == "text";
-    let takes = if plain { String::new() } else { format!(" Takes {expects}.") };
+    let is_obvious = value.is_bool() || expects == "text";
+    let takes = if is_obvious { String::new() } else { format!(" Takes {expects}.") };
     let when = if param.mutable { "" } else { " Requires a restart." };
     format!("{}{takes}{when}", param.doc())
 }

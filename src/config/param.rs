@@ -29,7 +29,7 @@ const OWN_NAMES: [&str; 12] = [
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ValueKind {
     /// Any value that the type parses.
-    Plain,
+    Typed,
     /// A decimal integer; both bounds are inclusive.
     Integer { min: i64, max: i64 },
     /// A memory size with Redis's units; both bounds are inclusive.
@@ -81,8 +81,8 @@ pub struct Param {
 
 impl Param {
     /// A row whose type alone limits its values. Immutable and effective unless changed.
-    pub(crate) const fn plain(name: &'static str, default: &'static str) -> Self {
-        Self::new(name, ValueKind::Plain, default)
+    pub(crate) const fn typed(name: &'static str, default: &'static str) -> Self {
+        Self::new(name, ValueKind::Typed, default)
     }
 
     /// A row for an integer; both bounds are inclusive.

@@ -66,13 +66,13 @@ macro_rules! parameters {
 parameters! {
     "Network" {
         /// Addresses or host names to listen on. Prefix one with `-` to ignore it if this machine does not have it.
-        bind: Vec<BindAddress> = Param::plain("bind", "127.0.0.1 -::1").many();
+        bind: Vec<BindAddress> = Param::typed("bind", "127.0.0.1 -::1").many();
         /// TCP port for clients. 0 for none if there is a unix socket or a `tls-port`, otherwise for any free port.
         port: u16 = Param::integer("port", 0, 65535, "6379");
         /// Path of the unix socket for clients; empty for none.
-        unixsocket: String = Param::plain("unixsocket", "");
+        unixsocket: String = Param::typed("unixsocket", "");
         /// Permissions of the unix socket; 0 to use the umask.
-        unixsocketperm: FileMode = Param::plain("unixsocketperm", "0");
+        unixsocketperm: FileMode = Param::typed("unixsocketperm", "0");
         /// TCP port on 127.0.0.1 for operators, which admits them despite `maxclients`; 0 for none.
         admin_port: u16 = Param::integer("admin-port", 0, 65535, "0");
         /// TCP listen() backlog. The kernel limits it to `net.core.somaxconn`.
@@ -84,60 +84,60 @@ parameters! {
         /// Maximum number of connected clients; more are rejected with an error.
         maxclients: u64 = Param::integer("maxclients", 1, 4_294_967_295, "10000").mutable();
         /// Reject clients from other machines unless they need a password or a certificate.
-        protected_mode: bool = Param::plain("protected-mode", "yes").mutable();
+        protected_mode: bool = Param::typed("protected-mode", "yes").mutable();
         /// Password that clients must send with AUTH; empty for none.
-        requirepass: Secret = Param::plain("requirepass", "").mutable().secret();
+        requirepass: Secret = Param::typed("requirepass", "").mutable().secret();
     }
     "Security" {
         /// File with the value of `requirepass`; empty for none. A change of its contents takes effect within a second.
-        requirepass_file: String = Param::plain("requirepass-file", "");
+        requirepass_file: String = Param::typed("requirepass-file", "");
         /// File with ACL users, one `user` line each; empty for none. SIGHUP and ACL LOAD read it again.
-        aclfile: String = Param::plain("aclfile", "");
+        aclfile: String = Param::typed("aclfile", "");
         /// ACL users in place of `aclfile`: a name and its rules on each line, or in each element of a list.
-        user: Lines = Param::plain("user", "").many().secret();
+        user: Lines = Param::typed("user", "").many().secret();
         /// The channels of a new user: none, or all as in Redis 6.
-        acl_pubsub_default: InitialChannels = Param::plain("acl-pubsub-default", "resetchannels").mutable();
+        acl_pubsub_default: InitialChannels = Param::typed("acl-pubsub-default", "resetchannels").mutable();
         /// Maximum number of entries in ACL LOG.
         acllog_max_len: u64 = Param::integer("acllog-max-len", 0, INT_MAX, "128").mutable();
         /// Close a connection that has not authenticated or ended its TLS handshake after this many seconds; 0 to
         /// disable.
         auth_timeout: u64 = Param::integer("auth-timeout", 0, INT_MAX, "60").mutable();
         /// Whether the log records connections, authentications, administrative commands, flushes and purges.
-        audit_log: bool = Param::plain("audit-log", "no").mutable();
+        audit_log: bool = Param::typed("audit-log", "no").mutable();
         /// Whether the log leaves out keys, channels, names of clients, and arguments of commands other than settings.
-        hide_user_data_from_log: bool = Param::plain("hide-user-data-from-log", "no").mutable();
+        hide_user_data_from_log: bool = Param::typed("hide-user-data-from-log", "no").mutable();
     }
     "TLS" {
         /// TCP port for clients with TLS; 0 for none.
         tls_port: u16 = Param::integer("tls-port", 0, 65535, "0");
         /// PEM file with the server's certificate chain. New contents of the three files take effect within a second.
-        tls_cert_file: String = Param::plain("tls-cert-file", "").mutable();
+        tls_cert_file: String = Param::typed("tls-cert-file", "").mutable();
         /// PEM file with the private key of that certificate, without a passphrase.
-        tls_key_file: String = Param::plain("tls-key-file", "").mutable();
+        tls_key_file: String = Param::typed("tls-key-file", "").mutable();
         /// PEM file with the authorities that sign the certificates of clients and of other nodes.
-        tls_ca_cert_file: String = Param::plain("tls-ca-cert-file", "").mutable();
+        tls_ca_cert_file: String = Param::typed("tls-ca-cert-file", "").mutable();
         /// Whether clients need a certificate. With `optional`, only one that they present must be valid.
-        tls_auth_clients: ClientAuth = Param::plain("tls-auth-clients", "yes").mutable();
+        tls_auth_clients: ClientAuth = Param::typed("tls-auth-clients", "yes").mutable();
         /// With `CN`, a client is the user that the common name of its certificate names, without a password.
-        tls_auth_clients_user: CertificateUser = Param::plain("tls-auth-clients-user", "off").mutable();
+        tls_auth_clients_user: CertificateUser = Param::typed("tls-auth-clients-user", "off").mutable();
         /// Versions of TLS that clients may use; empty for both. Older ones are never offered.
-        tls_protocols: TlsVersions = Param::plain("tls-protocols", "").many();
+        tls_protocols: TlsVersions = Param::typed("tls-protocols", "").many();
         /// PEM file with the certificate chain that this program presents as a client, for `REPLICAOF` and in its
         /// subcommands; empty for `tls-cert-file`.
-        tls_client_cert_file: String = Param::plain("tls-client-cert-file", "");
+        tls_client_cert_file: String = Param::typed("tls-client-cert-file", "");
         /// PEM file with the private key of that certificate, without a passphrase.
-        tls_client_key_file: String = Param::plain("tls-client-key-file", "");
+        tls_client_key_file: String = Param::typed("tls-client-key-file", "");
         /// PEM file with the certificate chain of `cluster-external-port`, which then uses TLS; empty for none.
-        tls_external_cert_file: String = Param::plain("tls-external-cert-file", "");
+        tls_external_cert_file: String = Param::typed("tls-external-cert-file", "");
         /// PEM file with the private key of that certificate, without a passphrase.
-        tls_external_key_file: String = Param::plain("tls-external-key-file", "");
+        tls_external_key_file: String = Param::typed("tls-external-key-file", "");
         /// Whether the HTTP port uses TLS. `tls-auth-clients` then applies to `/metrics`, but not to the probes.
-        tls_metrics: bool = Param::plain("tls-metrics", "no");
+        tls_metrics: bool = Param::typed("tls-metrics", "no");
         /// Whether `REPLICAOF` uses TLS. It presents a client certificate, and trusts `tls-ca-cert-file`, or the system's CAs without one.
-        tls_replication: bool = Param::plain("tls-replication", "no").mutable();
+        tls_replication: bool = Param::typed("tls-replication", "no").mutable();
         /// Whether a node announces `tls-port` to clients. `gateway-port`, `sentinel-port` and `cluster-external-port`
         /// then use TLS, too. All nodes need the same value.
-        tls_cluster: bool = Param::plain("tls-cluster", "no");
+        tls_cluster: bool = Param::typed("tls-cluster", "no");
     }
     "Threads" {
         /// Worker threads; 0 for one per available core (CPU affinity and container quota).
@@ -151,30 +151,30 @@ parameters! {
     "Memory" {
         /// Memory limit for data and clients: bytes, or a percentage of the container's or machine's memory. 0 for
         /// no limit. When it is reached, `maxmemory-policy` selects the keys to evict.
-        maxmemory: MemoryLimit = Param::plain("maxmemory", "75%").mutable();
+        maxmemory: MemoryLimit = Param::typed("maxmemory", "75%").mutable();
         /// Limit for the buffers, transactions, subscriptions, scripts and tracked keys of all clients together: bytes,
         /// or a percentage of `maxmemory` but at least a quarter of it, within 16 to 64 MB. 0 for no limit. Beyond it, the
         /// largest clients are disconnected.
-        maxmemory_clients: ClientsLimit = Param::plain("maxmemory-clients", "10%").mutable();
+        maxmemory_clients: ClientsLimit = Param::typed("maxmemory-clients", "10%").mutable();
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
-        maxmemory_policy: EvictionPolicy = Param::plain("maxmemory-policy", "allkeys-lru").mutable();
+        maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "allkeys-lru").mutable();
         /// Whether strings are compressed in memory, with a dictionary that is trained on them. `auto` begins at half of
         /// `maxmemory`. Clients and snapshots get the plain bytes, so a snapshot can be several times `maxmemory`. As
         /// `redis-server`, or with a `redis.conf`, the default is `no`.
-        compression: Compression = Param::plain("compression", "auto").mutable();
+        compression: Compression = Param::typed("compression", "auto").mutable();
         /// For tests of compression: every string is compressed, and the dictionary changes several times a second.
-        debug_compress_all: bool = Param::plain("debug-compress-all", "no").mutable().unlisted();
+        debug_compress_all: bool = Param::typed("debug-compress-all", "no").mutable().unlisted();
         /// Whether FLUSHALL and FLUSHDB without ASYNC or SYNC free memory in the background.
-        lazyfree_lazy_user_flush: bool = Param::plain("lazyfree-lazy-user-flush", "no").mutable();
+        lazyfree_lazy_user_flush: bool = Param::typed("lazyfree-lazy-user-flush", "no").mutable();
     }
     "Prefix rules" {
         /// Stampede protection for all keys: after a miss, one client loads the value while the others wait for it.
         /// It only delays reads, and changes no reply.
-        guard: bool = Param::plain("guard", "no");
+        guard: bool = Param::typed("guard", "no");
         /// Rules for the keys with a prefix: the arguments of PREFIX SET on each line, or in each element of a list.
         /// `guard` is the rule for the empty prefix. PREFIX SET overrides a rule until PREFIX DEL.
-        prefix_rule: RuleDefinitions = Param::plain("prefix-rule", "").many();
+        prefix_rule: RuleDefinitions = Param::typed("prefix-rule", "").many();
     }
     "Data types" {
         /// Maximum number of fields of a hash with the listpack encoding.
@@ -224,20 +224,20 @@ parameters! {
     "Event notification" {
         /// Keyspace events to publish: `K` for keyspace channels, `E` for keyevent channels, then classes out of
         /// `g$lshzxetdmn` or `A`. Events without subscribers cost nothing, unless another node has a gateway.
-        notify_keyspace_events: KeyspaceEvents = Param::plain("notify-keyspace-events", "").mutable();
+        notify_keyspace_events: KeyspaceEvents = Param::typed("notify-keyspace-events", "").mutable();
     }
     "Snapshots" {
         /// Directory for the snapshot, and for a cluster node's id and slot table. Empty for none; a restart then
         /// loses all keys, and a node restarts as a new one. With `save`, the default is the working directory.
-        dir: String = Param::plain("dir", "");
+        dir: String = Param::typed("dir", "");
         /// Name of the snapshot in `dir`, an RDB file that is loaded at the start.
-        dbfilename: FileName = Param::plain("dbfilename", "dump.rdb");
+        dbfilename: FileName = Param::typed("dbfilename", "dump.rdb");
         /// Pairs of seconds and changes: a snapshot is saved when both have been reached since the last one. Empty for
         /// no periodic snapshots.
-        save: SavePoints = Param::plain("save", "").mutable().many();
+        save: SavePoints = Param::typed("save", "").mutable().many();
         /// Whether SIGTERM and SHUTDOWN save a snapshot in `dir`. As in Redis, setting `save` to "" turns this off, unless
         /// this is set, too.
-        save_on_shutdown: bool = Param::plain("save-on-shutdown", "yes").mutable();
+        save_on_shutdown: bool = Param::typed("save-on-shutdown", "yes").mutable();
         /// Bytes per second of a background snapshot, so that clients do not notice it; 0 for no limit.
         save_max_rate: u64 = Param::memory("save-max-rate", 0, SIZE_MAX, "100mb").mutable();
     }
@@ -245,21 +245,21 @@ parameters! {
         /// Size of a file that keeps long strings which would be evicted; 0 for none. It needs a local SSD.
         flash_size: u64 = Param::memory("flash-size", 0, SIZE_MAX, "0");
         /// Directory of that file; empty for `dir`.
-        flash_dir: String = Param::plain("flash-dir", "");
+        flash_dir: String = Param::typed("flash-dir", "");
         /// Bytes that may be written to that file in a day, which bounds the disk's wear; 0 for twice `flash-size`, but at least 10 GB.
         flash_daily_writes: u64 = Param::memory("flash-daily-writes", 0, SIZE_MAX, "0").mutable();
         /// For tests of the flash tier: each command spills the strings of its keys.
-        debug_spill_all: bool = Param::plain("debug-spill-all", "no").unlisted();
+        debug_spill_all: bool = Param::typed("debug-spill-all", "no").unlisted();
     }
     "Replication from Redis" {
         /// Host and port of a Redis or Valkey that a single server replicates from its start; empty for none.
-        replicaof: HostAndPort = Param::plain("replicaof", "").alias(&["slaveof"]).many();
+        replicaof: HostAndPort = Param::typed("replicaof", "").alias(&["slaveof"]).many();
         /// User for that server; empty for `default`.
-        masteruser: String = Param::plain("masteruser", "").alias(&["primaryuser"]).mutable();
+        masteruser: String = Param::typed("masteruser", "").alias(&["primaryuser"]).mutable();
         /// Password of that user; empty for none.
-        masterauth: Secret = Param::plain("masterauth", "").alias(&["primaryauth"]).mutable().secret();
+        masterauth: Secret = Param::typed("masterauth", "").alias(&["primaryauth"]).mutable().secret();
         /// File with the value of `masterauth`; empty for none. A change of its contents takes effect within a second.
-        masterauth_file: String = Param::plain("masterauth-file", "");
+        masterauth_file: String = Param::typed("masterauth-file", "");
     }
     "Shutdown" {
         /// Maximum time, in seconds, that a shutdown waits for running commands, and for clients to read their replies.
@@ -273,7 +273,7 @@ parameters! {
         proto_max_bulk_len: u64 = Param::memory("proto-max-bulk-len", BULK_LIMIT_MIN, SIZE_MAX, "512mb").mutable();
         /// Limits for a client's unread replies, by class: the connection is closed above `hard` bytes, or above
         /// `soft` bytes for `seconds`. 0 disables a limit. The first 16 KB do not count.
-        client_output_buffer_limit: OutputLimits = Param::plain(
+        client_output_buffer_limit: OutputLimits = Param::typed(
             "client-output-buffer-limit",
             "normal 0 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60",
         ).mutable().many();
@@ -287,49 +287,49 @@ parameters! {
     }
     "Cluster" {
         /// Whether this server is a cluster node. Setting `cluster-seeds` enables it too.
-        cluster_enabled: bool = Param::plain("cluster-enabled", "no");
+        cluster_enabled: bool = Param::typed("cluster-enabled", "no");
         /// Other nodes to contact first: addresses or host names, all of whose addresses count, with a port unless
         /// it is this node's `cluster-port`. The list may include this node. A name that has never resolved delays
         /// the bootstrap of a new cluster by 30 seconds, and without `dir` until it resolves.
-        cluster_seeds: Vec<String> = Param::plain("cluster-seeds", "").many();
+        cluster_seeds: Vec<String> = Param::typed("cluster-seeds", "").many();
         /// Number of nodes that bootstrap a new cluster together. A node that finds an existing cluster of the
         /// same name joins it instead. With 1 and seeds, a node first searches for others for 3 seconds.
         cluster_bootstrap_expect: u64 =
             Param::integer("cluster-bootstrap-expect", 1, CLUSTER_NODES_MAX as i64, "1");
         /// Name of the cluster, up to 255 bytes. Nodes with different names ignore each other.
-        cluster_name: String = Param::plain("cluster-name", "larder");
+        cluster_name: String = Param::typed("cluster-name", "larder");
         /// Secret shared by all nodes; encrypts and authenticates the connections between them.
-        cluster_secret: Secret = Param::plain("cluster-secret", "").secret();
+        cluster_secret: Secret = Param::typed("cluster-secret", "").secret();
         /// File with the value of `cluster-secret`, which is read again when it changes; empty for none.
-        cluster_secret_file: String = Param::plain("cluster-secret-file", "");
+        cluster_secret_file: String = Param::typed("cluster-secret-file", "");
         /// A second secret that this node accepts from others while the secret is being changed; empty for none.
-        cluster_secret_accepted: Secret = Param::plain("cluster-secret-accepted", "").secret();
+        cluster_secret_accepted: Secret = Param::typed("cluster-secret-accepted", "").secret();
         /// File with the value of `cluster-secret-accepted`, which is read again when it changes; empty for none.
-        cluster_secret_accepted_file: String = Param::plain("cluster-secret-accepted-file", "");
+        cluster_secret_accepted_file: String = Param::typed("cluster-secret-accepted-file", "");
         /// Allow connections between nodes without `cluster-secret` on addresses other than loopback.
-        cluster_allow_insecure: bool = Param::plain("cluster-allow-insecure", "no");
+        cluster_allow_insecure: bool = Param::typed("cluster-allow-insecure", "no");
         /// TCP port for the other nodes; 0 for `port` + 10000, or with `tls-cluster` for `tls-port` + 10000.
         cluster_port: u16 = Param::integer("cluster-port", 0, 65535, "0");
         /// Addresses to listen on for the other nodes; empty for those of `bind`.
-        cluster_bind: Vec<BindAddress> = Param::plain("cluster-bind", "").many();
+        cluster_bind: Vec<BindAddress> = Param::typed("cluster-bind", "").many();
         /// Address to announce to clients and nodes. Empty to announce the address of `bind` to clients and that
         /// of `cluster-bind` to nodes, or to detect it.
-        cluster_announce_ip: String = Param::plain("cluster-announce-ip", "");
+        cluster_announce_ip: String = Param::typed("cluster-announce-ip", "");
         /// Client port to announce; 0 for `port`.
         cluster_announce_port: u16 = Param::integer("cluster-announce-port", 0, 65535, "0");
         /// Port to announce to the other nodes; 0 for `cluster-port`.
         cluster_announce_bus_port: u16 = Param::integer("cluster-announce-bus-port", 0, 65535, "0");
         /// Host name to announce in addition to the address; empty for none.
-        cluster_announce_hostname: String = Param::plain("cluster-announce-hostname", "");
+        cluster_announce_hostname: String = Param::typed("cluster-announce-hostname", "");
         /// TCP port for clients outside the cluster's network; they get the external addresses of all nodes. 0 for
         /// none.
         cluster_external_port: u16 = Param::integer("cluster-external-port", 0, 65535, "0");
         /// Address or host name to announce to clients of `cluster-external-port`; empty for the internal one.
-        cluster_announce_external_host: String = Param::plain("cluster-announce-external-host", "");
+        cluster_announce_external_host: String = Param::typed("cluster-announce-external-host", "");
         /// Port to announce to clients of `cluster-external-port`; 0 for `cluster-external-port`.
         cluster_announce_external_port: u16 = Param::integer("cluster-announce-external-port", 0, 65535, "0");
         /// Failure domain of this node, such as a rack or availability zone, up to 255 characters; empty for none.
-        cluster_zone: String = Param::plain("cluster-zone", "").alias(&["availability-zone"]);
+        cluster_zone: String = Param::typed("cluster-zone", "").alias(&["availability-zone"]);
         /// Share of slots relative to other nodes; 0 for a node that only votes, -1 to derive it from `maxmemory`.
         cluster_weight: i64 = Param::integer("cluster-weight", -1, 1 << 40, "-1");
         /// Milliseconds without a lease renewal after which this node stops serving. Shortly afterwards the others
@@ -358,7 +358,7 @@ parameters! {
         /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
         /// all except SET and MSETEX without a condition or GET, SETEX, PSETEX and MSET. These wait only while a replica lags
         /// by 100 ms.
-        cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();
+        cluster_write_acks: WriteAcks = Param::typed("cluster-write-acks", "auto").mutable();
         /// In a cluster, writes to a slot with fewer running replicas in sync fail with NOREPLICAS. 0 for no such check.
         min_replicas_to_write: u64 = Param::integer("min-replicas-to-write", 0, i32::MAX as i64, "0")
             .alias(&["min-slaves-to-write"]).mutable();
@@ -371,7 +371,7 @@ parameters! {
         /// For tests of restarts: microseconds by which each key delays the load of a snapshot.
         debug_load_delay: u64 = Param::integer("debug-load-delay", 0, 1_000_000, "0");
         /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
-        cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();
+        cluster_announce_replicas: bool = Param::typed("cluster-announce-replicas", "no").mutable();
         /// TCP port for clients without cluster support: any node serves every key there. 0 for none.
         gateway_port: u16 = Param::integer("gateway-port", 0, 65535, "0");
         /// Time, in milliseconds, for which the gateway holds a request that no node can execute, as during a failover.
@@ -379,34 +379,34 @@ parameters! {
         gateway_hold_timeout: u64 = Param::integer("gateway-hold-timeout", 0, 3_600_000, "0").mutable();
         /// Whether the gateway runs a transaction over several slots as one transaction for each slot. If not, `EXEC`
         /// fails with `CROSSSLOT`.
-        gateway_split_transactions: bool = Param::plain("gateway-split-transactions", "yes").mutable();
+        gateway_split_transactions: bool = Param::typed("gateway-split-transactions", "yes").mutable();
         /// Database that takes the place of database 0 at `gateway-port`: connections start there, and `SELECT 0`
         /// selects it.
         gateway_default_database: u64 = Param::integer("gateway-default-database", 0, DATABASES_MAX as i64 - 1, "0");
         /// TCP port at which clients with Sentinel support find a gateway, usually 26379; 0 for none. Needs `gateway-port`.
         sentinel_port: u16 = Param::integer("sentinel-port", 0, 65535, "0");
         /// Name of the master for the clients of `sentinel-port`. All nodes need the same value.
-        sentinel_master_name: String = Param::plain("sentinel-master-name", "mymaster");
+        sentinel_master_name: String = Param::typed("sentinel-master-name", "mymaster");
         /// Whether `sentinel-port` tells clients without a password the addresses of the gateway and the nodes.
-        sentinel_anonymous_discovery: bool = Param::plain("sentinel-anonymous-discovery", "no");
+        sentinel_anonymous_discovery: bool = Param::typed("sentinel-anonymous-discovery", "no");
     }
     "Logging and metrics" {
         /// Name of this server in events and in the status, unique in its cluster; empty for the host's name and the
         /// port.
-        node_name: NodeName = Param::plain("node-name", "");
+        node_name: NodeName = Param::typed("node-name", "");
         /// Version of Redis that INFO, HELLO and scripts report. With a higher one, clients may send commands that Larder lacks.
-        redis_version: RedisVersion = Param::plain("redis-version", REDIS_VERSION);
+        redis_version: RedisVersion = Param::typed("redis-version", REDIS_VERSION);
         /// Log level: lines of this severity and above are written. `trace`, `info`, `warn` and `off` are
         /// synonyms.
-        loglevel: LogLevel = Param::plain("loglevel", "notice").mutable();
+        loglevel: LogLevel = Param::typed("loglevel", "notice").mutable();
         /// Log format: human-readable text, or one JSON object per line.
-        logformat: LogFormat = Param::plain("logformat", "text").alias(&["log-format"]);
+        logformat: LogFormat = Param::typed("logformat", "text").alias(&["log-format"]);
         /// Log file, opened for appending; empty for the standard output.
-        logfile: String = Param::plain("logfile", "");
+        logfile: String = Param::typed("logfile", "");
         /// HTTP port for the live page (`/`), Prometheus (`/metrics`) and probes (`/healthz`, `/readyz`); 0 for none.
         metrics_port: u16 = Param::integer("metrics-port", 0, 65535, "9121");
         /// Addresses of the HTTP port.
-        metrics_bind: Vec<BindAddress> = Param::plain("metrics-bind", "127.0.0.1").many();
+        metrics_bind: Vec<BindAddress> = Param::typed("metrics-bind", "127.0.0.1").many();
         /// Log commands that take at least this many microseconds in the slow log; 0 for all, -1 for none.
         slowlog_log_slower_than: i64 = Param::integer("slowlog-log-slower-than", -1, i64::MAX, "10000").mutable();
         /// Maximum number of entries in the slow log.
@@ -414,12 +414,12 @@ parameters! {
         /// Log events that take at least this many milliseconds in the latency monitor; 0 to disable.
         latency_monitor_threshold: u64 = Param::integer("latency-monitor-threshold", 0, i64::MAX, "0").mutable();
         /// Whether to record a latency histogram per command.
-        latency_tracking: bool = Param::plain("latency-tracking", "yes").mutable();
+        latency_tracking: bool = Param::typed("latency-tracking", "yes").mutable();
         /// Percentiles of the command latencies in INFO latencystats.
         latency_tracking_info_percentiles: Percentiles =
-            Param::plain("latency-tracking-info-percentiles", "50 99 99.9").mutable().many();
+            Param::typed("latency-tracking-info-percentiles", "50 99 99.9").mutable().many();
         /// Clients that may use DEBUG: `no` for none, `yes` for all, `local` for those on this machine.
-        enable_debug_command: Allowed = Param::plain("enable-debug-command", "no");
+        enable_debug_command: Allowed = Param::typed("enable-debug-command", "no");
     }
     "Accepted for clients and tools, without effect" {
         /// No effect: eviction does not sample. `lru` and `lfu` use queues, `ttl` finds the shortest TTL, `random`
@@ -437,31 +437,31 @@ parameters! {
         /// No effect: frequency counters decay as the queue advances, not with time.
         lfu_decay_time: u64 = Param::integer("lfu-decay-time", 0, INT_MAX, "1").mutable().ineffective();
         /// No effect: values are always freed outside the lock, large ones in the background.
-        lazyfree_lazy_eviction: bool = Param::plain("lazyfree-lazy-eviction", "no").mutable().ineffective();
+        lazyfree_lazy_eviction: bool = Param::typed("lazyfree-lazy-eviction", "no").mutable().ineffective();
         /// No effect: values are always freed outside the lock, large ones in the background.
-        lazyfree_lazy_expire: bool = Param::plain("lazyfree-lazy-expire", "no").mutable().ineffective();
+        lazyfree_lazy_expire: bool = Param::typed("lazyfree-lazy-expire", "no").mutable().ineffective();
         /// No effect: values are always freed outside the lock, large ones in the background.
-        lazyfree_lazy_server_del: bool = Param::plain("lazyfree-lazy-server-del", "no").mutable().ineffective();
+        lazyfree_lazy_server_del: bool = Param::typed("lazyfree-lazy-server-del", "no").mutable().ineffective();
         /// No effect: values are always freed outside the lock, large ones in the background.
-        lazyfree_lazy_user_del: bool = Param::plain("lazyfree-lazy-user-del", "no").mutable().ineffective();
+        lazyfree_lazy_user_del: bool = Param::typed("lazyfree-lazy-user-del", "no").mutable().ineffective();
         /// No effect: the hash table resizes incrementally, without a rehashing phase.
-        activerehashing: bool = Param::plain("activerehashing", "yes").mutable().ineffective();
+        activerehashing: bool = Param::typed("activerehashing", "yes").mutable().ineffective();
         /// No effect: the number of clients does not change the rate of background tasks.
-        dynamic_hz: bool = Param::plain("dynamic-hz", "yes").mutable().ineffective();
+        dynamic_hz: bool = Param::typed("dynamic-hz", "yes").mutable().ineffective();
         /// No effect: lists are not compressed.
         list_compress_depth: u64 = Param::integer("list-compress-depth", 0, INT_MAX, "0").mutable().ineffective();
         /// No effect: replicas never accept writes.
-        replica_read_only: bool = Param::plain("replica-read-only", "yes")
+        replica_read_only: bool = Param::typed("replica-read-only", "yes")
             .alias(&["slave-read-only"]).mutable().ineffective();
         /// No effect: the server accepts writes after a failed snapshot.
         stop_writes_on_bgsave_error: bool =
-            Param::plain("stop-writes-on-bgsave-error", "yes").mutable().ineffective();
+            Param::typed("stop-writes-on-bgsave-error", "yes").mutable().ineffective();
         /// No effect: there is no append-only file.
-        appendfsync: AppendFsync = Param::plain("appendfsync", "everysec").mutable().ineffective();
+        appendfsync: AppendFsync = Param::typed("appendfsync", "everysec").mutable().ineffective();
         /// Always `no`: there is no append-only file.
         appendonly: Fixed = Param::only("appendonly", "no", "a cache has no append-only file").mutable();
         /// No effect: the allocator limits fragmentation.
-        activedefrag: bool = Param::plain("activedefrag", "no").mutable().ineffective();
+        activedefrag: bool = Param::typed("activedefrag", "no").mutable().ineffective();
         /// Always `no`: run the server in the background with a supervisor or a container.
         daemonize: Fixed = Param::only("daemonize", "no", "use a supervisor or a container");
     }

@@ -55,7 +55,7 @@ fn print_memory(bytes: u64) -> String {
     bytes.to_string()
 }
 
-/// A memory size in the file: with a unit if it divides evenly, otherwise a plain number.
+/// A memory size in the file: with a unit if it divides evenly, otherwise a bare number.
 fn toml_memory(bytes: u64) -> Toml {
     match i64::try_from(bytes) {
         Ok(number) if print_memory(bytes) == number.to_string() => Toml::from(number),
@@ -536,8 +536,8 @@ impl NodeName {
 
     /// Whether a name is short, and needs no quotes in gossip, in the log and in JSON.
     pub fn is_valid(text: &str) -> bool {
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
-        text.len() <= Self::MAX_BYTES && text.bytes().all(is_plain)
+        let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
+        text.len() <= Self::MAX_BYTES && text.bytes().all(is_safe)
     }
 }
 
@@ -595,13 +595,13 @@ mod tests {
     #[test]
     fn a_percentage_is_resolved_and_kept_for_the_file() {
         let mut limit = MemoryLimit::default();
-        limit.assign(&ValueKind::Plain, "50%").expect("half of it");
+        limit.assign(&ValueKind::Typed, "50%").expect("half of it");
         let half = limit.bytes();
-        limit.assign(&ValueKind::Plain, "100%").expect("all of it");
+        limit.assign(&ValueKind::Typed, "100%").expect("all of it");
         assert!(half > 0 && limit.bytes() / 2 == half);
-        assert_eq!(limit.toml(&ValueKind::Plain).as_str(), Some("100%"));
-        assert!(limit.assign(&ValueKind::Plain, "0%").is_err());
-        assert!(limit.assign(&ValueKind::Plain, "101%").is_err());
+        assert_eq!(limit.toml(&ValueKind::Typed).as_str(), Some("100%"));
+        assert!(limit.assign(&ValueKind::Typed, "0%").is_err());
+        assert!(limit.assign(&ValueKind::Typed, "101%").is_err());
         assert_eq!(limit.bytes() / 2, half);
     }
 
@@ -617,12 +617,12 @@ mod tests {
     #[test]
     fn output_limits_change_only_the_classes_named() {
         let mut limits = OutputLimits::default();
-        limits.assign(&ValueKind::Plain, "normal 1mb 2mb 60 REPLICA 3 4 5").expect("two classes");
-        limits.assign(&ValueKind::Plain, "pubsub 6 7 8").expect("one class");
-        assert_eq!(limits.print(&ValueKind::Plain), "normal 1048576 2097152 60 slave 3 4 5 pubsub 6 7 8");
+        limits.assign(&ValueKind::Typed, "normal 1mb 2mb 60 REPLICA 3 4 5").expect("two classes");
+        limits.assign(&ValueKind::Typed, "pubsub 6 7 8").expect("one class");
+        assert_eq!(limits.print(&ValueKind::Typed), "normal 1048576 2097152 60 slave 3 4 5 pubsub 6 7 8");
         let before = limits;
         for wrong in ["", "normal 1 2", "normal 9 9 9 master 1 2 3", "pubsub 1 2 3s", "pubsub 1 2 -3"] {
-            assert!(limits.assign(&ValueKind::Plain, wrong).is_err(), "{wrong}");
+            assert!(limits.assign(&ValueKind::Typed, wrong).is_err(), "{wrong}");
         }
         assert_eq!(limits, before);
     }

@@ -39,12 +39,12 @@ pub enum Fault {
 }
 
 /// Bytes whose address is aligned to a block. They take one more block of memory.
-pub(crate) struct Blocks {
+pub(crate) struct DiskBlocks {
     bytes: Vec<u8>,
     aligned: Range<usize>,
 }
 
-impl Blocks {
+impl DiskBlocks {
     pub(crate) fn new(length: usize) -> Self {
         let bytes = vec![0_u8; length + BLOCK_BYTES];
         let address = bytes.as_ptr().addr();
@@ -53,7 +53,7 @@ impl Blocks {
     }
 }
 
-impl Deref for Blocks {
+impl Deref for DiskBlocks {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -61,7 +61,7 @@ impl Deref for Blocks {
     }
 }
 
-impl DerefMut for Blocks {
+impl DerefMut for DiskBlocks {
     fn deref_mut(&mut self) -> &mut [u8] {
         &mut self.bytes[self.aligned.clone()]
     }
@@ -119,7 +119,7 @@ impl Disk {
     /// Reads the bytes at any offset of the file, and appends `tail`. `reader` is the number of the calling thread.
     pub(crate) fn read(&self, reader: usize, offset: u64, length: usize, tail: &[u8]) -> io::Result<Vec<u8>> {
         let skipped = (offset % BLOCK_BYTES as u64) as usize;
-        let mut blocks = Blocks::new((skipped + length).next_multiple_of(BLOCK_BYTES));
+        let mut blocks = DiskBlocks::new((skipped + length).next_multiple_of(BLOCK_BYTES));
         let result = self.watch(reader, || {
             self.inject_fault(reader)?;
             self.file.read_exact_at(&mut blocks, offset - skipped as u64)

@@ -11,7 +11,7 @@ use larder_base::text::size;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
-use crate::disk::{BLOCK_BYTES, Blocks};
+use crate::disk::{BLOCK_BYTES, DiskBlocks};
 
 /// The size of the smallest file.
 pub const SIZE_MIN_BYTES: u64 = 8 << 20;
@@ -59,8 +59,8 @@ pub(crate) fn new_run_id() -> u64 {
     Rng::from_entropy().next_u64()
 }
 
-pub(crate) fn header(run_id: u64) -> Blocks {
-    let mut block = Blocks::new(BLOCK_BYTES);
+pub(crate) fn header(run_id: u64) -> DiskBlocks {
+    let mut block = DiskBlocks::new(BLOCK_BYTES);
     let text = [MAGIC, run_id.to_le_bytes().as_slice()].concat();
     block[..text.len()].copy_from_slice(&text);
     block

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::checkpoint::Rebase;
-use crate::disk::{BLOCK_BYTES, Blocks};
+use crate::disk::{BLOCK_BYTES, DiskBlocks};
 use crate::read::ReadError;
 
 /// The length of the longest record.
@@ -67,7 +67,7 @@ pub(crate) struct Buffer {
     /// The position of the first byte; a multiple of the block size.
     pub(crate) start: u64,
     filled: usize,
-    blocks: Arc<Blocks>,
+    blocks: Arc<DiskBlocks>,
 }
 
 impl Buffer {
@@ -96,7 +96,7 @@ pub(crate) struct Ring {
     lost: VecDeque<Range<u64>>,
     buffer_bytes: usize,
     buffer_count: usize,
-    free: Vec<Arc<Blocks>>,
+    free: Vec<Arc<DiskBlocks>>,
     /// The buffer that ends at the head. Without one, the head is a multiple of the block size.
     open: Option<Buffer>,
     /// The buffers that wait for the disk, oldest first.
@@ -118,7 +118,7 @@ impl Ring {
             lost: VecDeque::new(),
             buffer_bytes,
             buffer_count,
-            free: (0..buffer_count).map(|_| Arc::new(Blocks::new(buffer_bytes))).collect(),
+            free: (0..buffer_count).map(|_| Arc::new(DiskBlocks::new(buffer_bytes))).collect(),
             open: None,
             sealed: VecDeque::with_capacity(buffer_count),
         }

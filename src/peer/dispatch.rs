@@ -89,7 +89,7 @@ impl RequestHandler for RpcServer {
                 let filter = &self.pubsub_filter;
                 pubsub::receive(self.node.hub(), filter, from, number, scope, messages, records);
             }
-            RpcRequest::Blocks { .. } => {
+            RpcRequest::Changesets { .. } => {
                 let start = body.len() - payload.len();
                 let changes = Bytes::from(body).slice(start..);
                 if let Err(error) = self.node.receiver().receive(from, &request, changes) {
@@ -153,7 +153,7 @@ async fn handle_request(
         | RpcRequest::KeyChecksums { .. }
         | RpcRequest::CopyRecords { .. }
         | RpcRequest::CompleteCopy { .. } => answer_primary(node, process, &request, payload).await,
-        RpcRequest::Blocks { .. } => {
+        RpcRequest::Changesets { .. } => {
             let applied = node.receiver().next_response(process).await;
             return (RpcResponse::Done, applied.unwrap_or_default());
         }

@@ -297,7 +297,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     let ownership = Arc::clone(node.ownership());
     hub.keyspace.set_expiry_delay_ms(node.local().lease_ns() / 1_000_000);
     let threads = node.threads();
-    threads.sealing().spawn(sender::seal_blocks(Arc::clone(node)));
+    threads.sealing().spawn(sender::seal_changesets(Arc::clone(node)));
     threads.replication(1).spawn(anti_entropy::run(Arc::clone(node)));
     threads.replication(1).spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));
     let queues = Arc::new(PeerQueues::default());

@@ -6,7 +6,7 @@
 //! reply          writer for RESP2 and RESP3    output  its buffer of copied and shared bytes
 //! long_input     the buffer of a long request, which its value keeps
 //! error          error replies and their texts
-//! shape          declared reply shapes
+//! reply_schema   the declared replies of commands
 //! reply_framing  finds the end and the elements of a reply without decoding it
 //! ```
 #![warn(unreachable_pub)]
@@ -19,5 +19,5 @@ pub mod long_input;
 pub mod output;
 pub mod reply;
 pub mod reply_framing;
+pub mod reply_schema;
 pub mod request;
-pub mod shape;

@@ -125,14 +125,14 @@ impl ReadonlyTables {
             Ok(table)
         })?;
         let readonly = self.clone();
-        let plain_next = next.clone();
+        let original_next = next.clone();
         let pairs = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "pairs")?;
             let Some(backing) = readonly.backing_table(&table)? else {
-                return Ok((plain_next.clone(), table, Value::Nil));
+                return Ok((original_next.clone(), table, Value::Nil));
             };
             // Only the iterator holds the backing table.
-            let next = plain_next.clone();
+            let next = original_next.clone();
             let walk = callback::create(lua, move |_, (_, key): (Value, Value)| {
                 next.call::<(Value, Value)>((&backing, key))
             })?;

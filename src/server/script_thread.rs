@@ -72,7 +72,7 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     parked.session.run_mode = RunMode::Offloaded;
     worker.refresh_now();
     let mut is_done = true;
-    // Another script may have the turn or a declared key, or the slot may be about to migrate.
+    // Another script may have the script lock or a declared key, or the slot may be about to migrate.
     while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry && !waiter.client.is_killed() {
         if slot_has_moved(&worker.hub, &parked) {
             is_done = false;

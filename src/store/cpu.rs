@@ -3,7 +3,7 @@
 //!
 //! *Prefetch.* A look-up waits for two or three cache lines, one after the other: 60 % of the CPU time of a
 //! pipelined GET on a million keys. The look-ups of a batch are independent, so their lines can load in parallel
-//! (see [`super::keyspace::Keyspace::prefetch_batch`]). Plain loads would not work: they must complete before the
+//! (see [`super::keyspace::Keyspace::prefetch_batch`]). Ordinary loads would not work: they must complete before the
 //! next locked instruction, and every shard lock is one. Safety: a prefetch has no visible effect, and even an
 //! invalid address causes no fault.
 //!

@@ -58,7 +58,7 @@ pub enum EntryKind {
     Object = 2,
     /// A packed collection, followed by the number of its encoding.
     Packed = 3,
-    /// A [compressed string](crate::compression::frames), or the [stub](crate::flash::stub) of a string on the disk.
+    /// A [compressed string](crate::compression::values), or the [stub](crate::flash::stub) of a string on the disk.
     Compressed = RAW,
 }
 

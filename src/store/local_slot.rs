@@ -33,7 +33,7 @@ impl LocalSlot {
         Self(u16::from_le_bytes(bytes) as u32)
     }
 
-    /// The slot as buckets and the blocks of the replication log store it.
+    /// The slot as buckets and the changesets of the replication log store it.
     #[inline]
     pub(super) const fn to_le_bytes(self) -> [u8; 2] {
         (self.0 as u16).to_le_bytes()

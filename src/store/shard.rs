@@ -13,7 +13,7 @@ use crate::flash::tier::Tier;
 use crate::keyspace::rounds::Quota;
 use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
-use crate::memory::sparse_blocks::DeletionBurst;
+use crate::memory::sparse_slabs::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
@@ -22,7 +22,7 @@ use larder_base::slot::Slot;
 
 /// Evictions in one slice, that is under one hold of a shard's lock.
 const EVICTIONS_PER_SLICE: usize = 64;
-/// A shard's sparse blocks are emptied once its free cells exceed its used bytes divided by this: a little before
+/// A shard's sparse slabs are emptied once its free cells exceed its used bytes divided by this: a little before
 /// they cease to count as available.
 const SPARSE_SHARE: usize = 72;
 /// Free cells of a shard that always count as available: fewer are not worth defragmenting.
@@ -60,8 +60,8 @@ pub struct Shard {
     pub(super) modified_keys_enabled: bool,
     /// Whether a database has a [replication log](crate::transfer).
     pub(super) has_log: bool,
-    /// Number of the first block of the next log. No number is used twice.
-    pub(super) next_block: u64,
+    /// Number of the first changeset of the next log. No number is used twice.
+    pub(super) next_changeset: u64,
     /// See `Keyspace::take_copy_losses`.
     copy_losses: Arc<AtomicU64>,
     /// Change of memory usage that was not published yet.
@@ -97,7 +97,7 @@ impl Shard {
             events_enabled: false,
             modified_keys_enabled: false,
             has_log: false,
-            next_block: 1,
+            next_changeset: 1,
             copy_losses,
             touched_dbs: 0,
             unpublished_usage: MemoryUsage::default(),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::compression::frames::{Frame, Frames};
+use crate::compression::values::{CompressedValue, CompressedValues};
 use crate::entry::{self, EntryKind};
 use crate::flash::cold::Cold;
 use crate::flash::stub::{Stubs, is_stub_payload};
@@ -17,7 +17,7 @@ pub enum StoredString<'a> {
     Inline(&'a [u8]),
     /// It can be shared without copying.
     Shared(&'a Bytes),
-    Compressed(Frame<'a>),
+    Compressed(CompressedValue<'a>),
     /// It is on the disk. Commands meet only those that were not [installed](crate::db::Db::install) before their handler.
     Cold(Cold<'a>),
 }
@@ -29,14 +29,14 @@ impl<'a> StoredString<'a> {
     pub(crate) fn of(
         cell: &'a [u8],
         objects: &'a ObjectTable,
-        frames: &'a Frames,
+        compressed_values: &'a CompressedValues,
         stubs: &'a Stubs,
     ) -> Option<Self> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
             EntryKind::Compressed => Some(match entry::payload(cell) {
                 payload if is_stub_payload(payload) => Self::Cold(Cold { payload, stubs, objects }),
-                payload => Self::Compressed(frames.get(payload, objects)),
+                payload => Self::Compressed(compressed_values.get(payload, objects)),
             }),
             EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
                 Value::Str(bytes) => Some(Self::Shared(bytes)),
@@ -52,7 +52,7 @@ impl<'a> StoredString<'a> {
         match self {
             Self::Inline(bytes) => bytes.len(),
             Self::Shared(bytes) => bytes.len(),
-            Self::Compressed(frame) => frame.plain_bytes(),
+            Self::Compressed(compressed) => compressed.plain_bytes(),
             Self::Cold(cold) => cold.plain_bytes(),
         }
     }
@@ -62,20 +62,20 @@ impl<'a> StoredString<'a> {
     pub(crate) fn stored_bytes(self) -> usize {
         match self {
             Self::Inline(_) | Self::Shared(_) => self.len(),
-            Self::Compressed(frame) => frame.share().totals.stored_bytes as usize,
+            Self::Compressed(compressed) => compressed.share().totals.stored_bytes as usize,
             Self::Cold(_) => 0,
         }
     }
 
-    /// The bytes of the string; `None` if its frame is [damaged](Frame::expand_into), or the [disk](Cold::read_into) fails.
+    /// The bytes of the string; `None` if it is [damaged](CompressedValue::expand_into), or the [disk](Cold::read_into) fails.
     #[inline]
     pub fn plain(self) -> Option<Cow<'a, [u8]>> {
         match self {
             Self::Inline(bytes) => Some(Cow::Borrowed(bytes)),
             Self::Shared(bytes) => Some(Cow::Borrowed(bytes)),
-            Self::Compressed(frame) => {
+            Self::Compressed(compressed) => {
                 let mut plain = Vec::new();
-                frame.expand_into(&mut plain).then_some(Cow::Owned(plain))
+                compressed.expand_into(&mut plain).then_some(Cow::Owned(plain))
             }
             Self::Cold(cold) => {
                 let mut plain = Vec::new();
@@ -90,9 +90,9 @@ impl<'a> StoredString<'a> {
         match self {
             Self::Inline(bytes) => Some(bytes),
             Self::Shared(bytes) => Some(bytes),
-            Self::Compressed(frame) => {
+            Self::Compressed(compressed) => {
                 buffer.clear();
-                frame.expand_into(buffer).then_some(buffer)
+                compressed.expand_into(buffer).then_some(buffer)
             }
             Self::Cold(cold) => {
                 buffer.clear();

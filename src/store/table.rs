@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::attributes::{Attributes, Freshness};
 use crate::compression::codec::Dictionary;
-use crate::compression::frames::{self, Frames, Share};
+use crate::compression::values::{self, CompressedValues, Share};
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::stale;
@@ -43,7 +43,7 @@ pub(crate) struct EntryTable {
     pub(crate) arena: Arena,
     pub(crate) index: Index,
     pub(crate) objects: ObjectTable,
-    pub(crate) frames: Frames,
+    pub(crate) compressed_values: CompressedValues,
     pub(crate) stubs: Stubs,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct EntryTable {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Belongings {
     pub(crate) object: Option<u32>,
-    pub(crate) frame: Option<Share>,
+    pub(crate) compressed: Option<Share>,
     pub(crate) stub: Option<StubShare>,
 }
 
@@ -63,7 +63,7 @@ impl EntryTable {
             expiry_origin_ms,
             arena: Arena::default(),
             objects: ObjectTable::default(),
-            frames: Frames::default(),
+            compressed_values: CompressedValues::default(),
             stubs: Stubs::default(),
         }
     }
@@ -128,7 +128,7 @@ impl EntryTable {
     /// An entry's string; `None` if the value has another type.
     #[inline(always)]
     pub(crate) fn string(&self, handle: Handle) -> Option<StoredString<'_>> {
-        StoredString::of(self.arena.cell(handle), &self.objects, &self.frames, &self.stubs)
+        StoredString::of(self.arena.cell(handle), &self.objects, &self.compressed_values, &self.stubs)
     }
 
     /// An entry's string if it is on the disk.
@@ -142,7 +142,7 @@ impl EntryTable {
         })
     }
 
-    /// The bytes that a spill of a string would write, and their dictionary if they are a frame. `None` if it is spilled.
+    /// The bytes that a spill of a string would write, and their dictionary if they are compressed. `None` if it is spilled.
     pub(crate) fn record_of<'a>(
         &'a self,
         string: StoredString<'a>,
@@ -150,9 +150,10 @@ impl EntryTable {
         match string {
             StoredString::Inline(bytes) => Some((bytes, None)),
             StoredString::Shared(bytes) => Some((&bytes[..], None)),
-            StoredString::Compressed(frame) => {
-                Some((frame.content(), Some(self.frames.dictionary(frame.share().dictionary)?)))
-            }
+            StoredString::Compressed(compressed) => Some((
+                compressed.content(),
+                Some(self.compressed_values.dictionary(compressed.share().dictionary)?),
+            )),
             StoredString::Cold(_) => None,
         }
     }
@@ -201,13 +202,13 @@ impl EntryTable {
             }
             EntryKind::Compressed => {
                 let payload = entry::payload(cell);
-                let object = frames::object_number(payload);
+                let object = values::object_number(payload);
                 if is_stub_payload(payload) {
-                    return Belongings { object, frame: None, stub: self.stub_share(handle) };
+                    return Belongings { object, compressed: None, stub: self.stub_share(handle) };
                 }
                 Belongings {
                     object,
-                    frame: Some(self.frames.get(payload, &self.objects).share()),
+                    compressed: Some(self.compressed_values.get(payload, &self.objects).share()),
                     stub: None,
                 }
             }
@@ -223,8 +224,8 @@ impl EntryTable {
     /// Removes the belongings of an entry that is gone or replaced, and returns its object.
     #[inline]
     pub(crate) fn release(&mut self, belongings: Belongings) -> Option<Object> {
-        if let Some(share) = belongings.frame {
-            self.frames.remove(share);
+        if let Some(share) = belongings.compressed {
+            self.compressed_values.remove(share);
         }
         if let Some(share) = belongings.stub {
             self.stubs.remove(share);
@@ -380,7 +381,7 @@ pub(crate) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) ->
     match entry::kind(cell) {
         EntryKind::Inline | EntryKind::Packed => cell.len(),
         EntryKind::Compressed => {
-            let object = frames::object_number(entry::payload(cell)).and_then(|number| objects.get(number));
+            let object = values::object_number(entry::payload(cell)).and_then(|number| objects.get(number));
             cell.len() + object.map_or(0, Object::heap_bytes)
         }
         EntryKind::Object => {

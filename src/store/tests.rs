@@ -332,7 +332,7 @@ impl World {
             assert_eq!(evicted, None);
         }
         let held = guard.db(db);
-        let rebuilding = held.eviction.queue_rebuild_block.is_some();
+        let rebuilding = held.eviction.queue_rebuild_slab.is_some();
         // One slice of a queue rebuild may meet only stubs.
         let may_miss = rebuilding && held.table.stubs.totals.values > 0;
         if !policy.is_volatile() && policy != Policy::NoEviction && !may_miss {

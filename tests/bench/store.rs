@@ -19,7 +19,7 @@ use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Backlog, Keyspace};
 use larder::store::transfer::export::SlotExport;
-use larder::store::transfer::import::SlotImport;
+use larder::store::transfer::incoming::IncomingSlots;
 use larder::store::transfer::send_buffer::SendBuffer;
 use larder::store::transfer::slots::PURGED_PER_STEP;
 use larder::store::value::stream::{ConsumerGroup, Nack, NewId, Stream, StreamId};
@@ -174,7 +174,7 @@ fn logged_sets(keyspace: &Keyspace, keys: u64) -> f64 {
         if sets % SETS_PER_BLOCK == 0 {
             let mut shard = keyspace.lock(sets / SETS_PER_BLOCK % keyspace.shards());
             black_box(shard.seal());
-            shard.release_blocks(u64::MAX);
+            shard.release_changesets(u64::MAX);
         }
     });
     for shard in 0..keyspace.shards() {
@@ -325,7 +325,7 @@ fn moves(millions: f64) {
     let mut sent = 0;
     for run in slots.chunks(SLOTS_A_MOVE) {
         let mut departure = SlotExport::begin(&source, run).expect("no feed is open");
-        let mut arrival = SlotImport::begin(&target, run);
+        let mut arrival = IncomingSlots::begin(&target, run);
         let mut export = SendBuffer::default();
         while departure.is_scanning() {
             walk.run(|| departure.scan_step(&source, NOW_MS, &mut export));
@@ -394,7 +394,7 @@ fn large_one(name: &str, value: Value) {
     source.lock(key.shard).db(0).set_value(&key, None, value, ExpiryUpdate::Clear, NOW_MS).expect("room");
     for _ in 0..3 {
         let mut departure = SlotExport::begin(&source, &[key.slot]).expect("no feed is open");
-        let mut arrival = SlotImport::begin(&target, &[key.slot]);
+        let mut arrival = IncomingSlots::begin(&target, &[key.slot]);
         let mut export = SendBuffer::default();
         let mut frame = Vec::new();
         while departure.is_scanning() {

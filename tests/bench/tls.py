@@ -78,9 +78,9 @@ def tls_server(program, key):
 
 
 for program in sys.argv[1:]:
-    with tls_server(program, "rsa:2048") as (plain, _), tls_server(program, "rsa:2048") as (encrypted, tls):
-        (user, total), (tls_user, tls_total) = cpu_ns([plain, encrypted], [f"-p {plain.port}", tls])
-        print(program, f"ns in user space: plain {user:.0f}, TLS {tls_user:.0f}, ratio {tls_user / user:.2f}")
-        print(program, f"ns with the kernel's part: plain {total:.0f}, TLS {tls_total:.0f}")
+    with tls_server(program, "rsa:2048") as (unencrypted, _), tls_server(program, "rsa:2048") as (encrypted, tls):
+        (user, total), (tls_user, tls_total) = cpu_ns([unencrypted, encrypted], [f"-p {unencrypted.port}", tls])
+        print(program, f"ns in user space: unencrypted {user:.0f}, TLS {tls_user:.0f}, ratio {tls_user / user:.2f}")
+        print(program, f"ns with the kernel's part: unencrypted {total:.0f}, TLS {tls_total:.0f}")
     with tls_server(program, "rsa:4096") as (server, tls):
         print(program, "PING beside handshakes: median {:.2f} ms, p99 {:.1f} ms".format(*storm_ms(server, tls)), flush=True)

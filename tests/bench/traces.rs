@@ -20,10 +20,10 @@ const DRIFT_RANKS: u32 = 1_000;
 /// Percentage of keys in a one-hit trace that are requested only once.
 const ONE_HIT_PERCENT: u64 = 30;
 
-/// The deviation of a trace from plain Zipf requests.
+/// The deviation of a trace from pure Zipf requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pattern {
-    Plain,
+    Pure,
     /// After every 100,000 requests, 50,000 keys that are requested only once.
     Scan,
     /// 30 % of the requests are for keys that are requested only once.
@@ -39,16 +39,16 @@ pub struct Spec {
     pub name: &'static str,
     /// Exponent of the Zipf distribution.
     pub skew: f64,
-    /// The deviation from plain Zipf requests.
+    /// The deviation from pure Zipf requests.
     pub pattern: Pattern,
     pub seed: u64,
 }
 
 /// The traces of the miss-ratio goals.
 pub const SPECS: [Spec; 6] = [
-    Spec { name: "zipf-0.7", skew: 0.7, pattern: Pattern::Plain, seed: 1 },
-    Spec { name: "zipf-0.99", skew: 0.99, pattern: Pattern::Plain, seed: 2 },
-    Spec { name: "zipf-1.1", skew: 1.1, pattern: Pattern::Plain, seed: 3 },
+    Spec { name: "zipf-0.7", skew: 0.7, pattern: Pattern::Pure, seed: 1 },
+    Spec { name: "zipf-0.99", skew: 0.99, pattern: Pattern::Pure, seed: 2 },
+    Spec { name: "zipf-1.1", skew: 1.1, pattern: Pattern::Pure, seed: 3 },
     Spec { name: "scan", skew: 0.99, pattern: Pattern::Scan, seed: 4 },
     Spec { name: "one-hit", skew: 0.99, pattern: Pattern::OneHit, seed: 5 },
     Spec { name: "drifting", skew: 0.99, pattern: Pattern::Drifting, seed: 6 },

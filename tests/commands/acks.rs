@@ -53,11 +53,11 @@ fn replicated_server(mode: WriteAcks) -> EmbeddedServer {
     replication.set_active(true);
     for shard in 0..keyspace.shards() {
         let slots: Vec<_> = keyspace.shard_map().local_slots().collect();
-        let first_block = keyspace.lock(shard).log_slots(&slots);
+        let first_changeset = keyspace.lock(shard).log_slots(&slots);
         for slot in slots.iter().filter_map(|&slot| keyspace.shard_map().slot_at(shard, slot)) {
             replication.set_replicas(slot, &[REPLICA]);
         }
-        replication.record_applied(REPLICA, shard as u8, first_block - 1);
+        replication.record_applied(REPLICA, shard as u8, first_changeset - 1);
     }
     server
 }
@@ -120,7 +120,7 @@ fn an_applied_write_is_not_awaited() {
 }
 
 #[test]
-fn plain_writes_wait_while_a_replica_lags() {
+fn unconditional_sets_wait_while_a_replica_lags() {
     for (mode, expected) in [(WriteAcks::Auto, true), (WriteAcks::None, false)] {
         let mut server = replicated_server(mode);
         server.hub.replication.set_lagging(true);

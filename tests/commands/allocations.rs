@@ -1,4 +1,4 @@
-//! Frequent cache commands allocate no memory once buffers and blocks exist.
+//! Frequent cache commands allocate no memory once buffers and slabs exist.
 //!
 //! The test executes commands on its own thread, without sockets, and reads the allocator's count of bytes
 //! for that thread. It does not depend on time.

@@ -195,10 +195,10 @@ fn function_restore_follows_its_policy() {
         command.extend(words.iter().map(|word| word.as_bytes().to_vec()));
         command
     };
-    let plain = restore(&[]);
+    let ordinary = restore(&[]);
     let replace = restore(&["REPLACE"]);
     let flush = restore(&["FLUSH"]);
-    assert_eq!(client.cmd(&plain).to_string(), "-ERR Library one already exists");
+    assert_eq!(client.cmd(&ordinary).to_string(), "-ERR Library one already exists");
     load(&mut client, "one", &[("f", "return 10")]);
     load(&mut client, "three", &[("h", "return 3")]);
     assert_eq!(client.cmd(&replace).to_string(), "OK");
@@ -208,7 +208,7 @@ fn function_restore_follows_its_policy() {
     client.check("FUNCTION DELETE one", "OK");
     load(&mut client, "four", &[("F", "return 4")]);
     client.check("FUNCTION DELETE two", "OK");
-    assert_eq!(client.cmd(&plain).to_string(), "-ERR Function f already exists");
+    assert_eq!(client.cmd(&ordinary).to_string(), "-ERR Function f already exists");
     client.check_all("FCALL f 0 => 4\nFCALL g 0 => -ERR Function not found");
     let cut = [b"FUNCTION".as_slice(), b"RESTORE", &payload[..payload.len() - 1]];
     assert_eq!(client.cmd(&cut).to_string(), "-ERR DUMP payload version or checksum are wrong");
@@ -220,7 +220,7 @@ fn functions_need_allow_oom_when_memory_is_full() {
     let mut client = server.connect();
     let write = "callback=function(keys) return redis.call('set', keys[1], 'x') end";
     let source = format!(
-        "#!lua name=lib\nredis.register_function{{function_name='plain', {write}}}\n\
+        "#!lua name=lib\nredis.register_function{{function_name='ordinary', {write}}}\n\
         redis.register_function{{function_name='allowed', {write}, flags={{'allow-oom'}}}}\n\
         redis.register_function{{function_name='reads', callback=function() return 1 end, flags={{'no-writes'}}}}"
     );
@@ -229,7 +229,7 @@ fn functions_need_allow_oom_when_memory_is_full() {
         r#"
         SET other 1                 => OK
         CONFIG SET maxmemory 1      => OK
-        FCALL plain 1 k             => -OOM command not allowed when used memory > 'maxmemory'.
+        FCALL ordinary 1 k          => -OOM command not allowed when used memory > 'maxmemory'.
         FCALL reads 1 k             => 1
         FCALL allowed 1 k           => OK
         FUNCTION LOAD x             => -OOM command not allowed when used memory > 'maxmemory'.

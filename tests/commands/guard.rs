@@ -140,7 +140,7 @@ fn the_early_window_is_at_most_a_quarter_of_the_ttl_and_the_expiry_opens_a_new_f
 }
 
 #[test]
-fn only_a_plain_fill_is_refreshed_early() {
+fn only_an_unconditional_fill_is_refreshed_early() {
     let (_server, mut loader, mut other) = start(REFRESH);
     for writes in [
         &["SET k v NX EX 10"][..],

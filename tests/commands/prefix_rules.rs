@@ -190,11 +190,11 @@ fn a_ttl_that_the_application_asks_for_is_as_without_the_rule() {
         for edit in edits {
             for limit in limits {
                 let expire = format!("EXPIRE KEY {limit}");
-                let [ruled, plain] = ["r:k", "k"].map(|key| {
+                let [ruled, unruled] = ["r:k", "k"].map(|key| {
                     let requests = ["DEL KEY", write, edit, &expire, "EXPIRE KEY 30 NX", "TTL KEY"];
                     requests.map(|request| client.line(&request.replace("KEY", key)).to_string())
                 });
-                assert_eq!(ruled[3..], plain[3..], "{write:.30}; {edit}; {expire}");
+                assert_eq!(ruled[3..], unruled[3..], "{write:.30}; {edit}; {expire}");
             }
         }
     }
@@ -244,7 +244,7 @@ fn ttl_range(client: &mut Client, request: &str) -> (i64, i64) {
 }
 
 #[test]
-fn jitter_shortens_only_the_ttl_of_plain_writes() {
+fn jitter_shortens_only_the_ttl_of_unconditional_sets() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
     client.check("PREFIX SET k JITTER 10 TTL 100 MAXTTL 200", "OK");

@@ -92,7 +92,7 @@ fn long_scripts_that_need_each_others_keys_all_succeed() {
 }
 
 #[test]
-fn a_script_waits_for_its_turn_while_other_clients_go_on() {
+fn a_script_waits_for_the_script_lock_while_other_clients_go_on() {
     // Ends when the subscriber disconnects.
     const HOLD: &str = "while redis.call('PUBSUB', 'NUMSUB', 'gate')[2] == 1 do end return 1";
     let server = Server::start(&["--threads", "1", "--busy-reply-threshold", "0"]);

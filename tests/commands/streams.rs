@@ -17,21 +17,23 @@ pub fn check(script: &str) {
 pub fn check_all(client: &mut Client, script: &str) {
     for row in script.lines().map(str::trim).filter(|row| !row.is_empty()) {
         let (line, expected) = row.split_once(" => ").unwrap_or_else(|| panic!("no ` => ` in {row:?}"));
-        let reply = plain(client.line(line.trim()), line.starts_with("XREAD")).to_string();
+        let reply = flattened(client.line(line.trim()), line.starts_with("XREAD")).to_string();
         assert!(reply.trim_end() == expected.trim(), "{row}\n  got: {reply}");
     }
 }
 
-fn plain(frame: Frame, in_pairs: bool) -> Frame {
+fn flattened(frame: Frame, in_pairs: bool) -> Frame {
     match frame {
         Frame::Map(pairs) if in_pairs => Frame::Array(
-            pairs.into_iter().map(|(key, value)| Frame::Array(vec![key, plain(value, true)])).collect(),
+            pairs.into_iter().map(|(key, value)| Frame::Array(vec![key, flattened(value, true)])).collect(),
         ),
         Frame::Map(pairs) => {
-            let flat = pairs.into_iter().flat_map(|(key, value)| [key, plain(value, false)]);
+            let flat = pairs.into_iter().flat_map(|(key, value)| [key, flattened(value, false)]);
             Frame::Array(flat.collect())
         }
-        Frame::Array(items) => Frame::Array(items.into_iter().map(|item| plain(item, in_pairs)).collect()),
+        Frame::Array(items) => {
+            Frame::Array(items.into_iter().map(|item| flattened(item, in_pairs)).collect())
+        }
         other => other,
     }
 }

@@ -17,7 +17,7 @@ use larder::command::core::spec::{CommandGroup, Spec};
 use larder::command::families;
 use larder::resp::args::{Args, OwnedArgs};
 use larder::resp::error::Error;
-use larder::resp::shape::Shape;
+use larder::resp::reply_schema::Schema;
 use std::collections::HashSet;
 use std::process::Command;
 
@@ -51,8 +51,8 @@ fn names_are_unique_and_found_in_any_case() {
         let name = entry.full_name.as_str();
         assert_eq!(entry.id, at);
         assert!(seen.insert(name), "{name} twice");
-        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
-        assert!(entry.spec.name.chars().all(plain), "{name}");
+        let is_safe = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
+        assert!(entry.spec.name.chars().all(is_safe), "{name}");
         let found = families::table().find_full(name.to_ascii_uppercase().as_bytes()).map(|found| found.id);
         assert_eq!(found, Some(entry.id), "{name}");
     }
@@ -265,13 +265,13 @@ const fn row(keys: &'static [KeySpec]) -> Spec {
         .since("1.0.0")
         .complexity("O(1).")
         .summary("A row.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish()
 }
 
 /// Key specs like those of MSET, EVAL, RENAME, ZUNIONSTORE, XREAD, GEORADIUS, a command without keys, and
 /// OBJECT FREQ.
-const SHAPES: &[(Spec, [i32; 3], bool)] = &[
+const LAYOUTS: &[(Spec, [i32; 3], bool)] = &[
     (row(&[KeySpec::range(1, -1, 2).flags(OW | UPDATE)]), [1, -1, 2], false),
     (row(&[KeySpec::key_num(2, 0, 1, 1).flags(RW)]), [0, 0, 0], true),
     (row(&[KeySpec::at(1).flags(RW), KeySpec::at(2).flags(OW)]), [1, 2, 1], false),
@@ -288,21 +288,21 @@ const SHAPES: &[(Spec, [i32; 3], bool)] = &[
 
 #[test]
 fn first_last_and_step_match_key_specs() {
-    for (at, (spec, legacy, movable)) in SHAPES.iter().enumerate() {
+    for (at, (spec, legacy, movable)) in LAYOUTS.iter().enumerate() {
         let keys = spec.legacy_keys;
-        assert_eq!([keys.first, keys.last, keys.step], *legacy, "shape {at}");
-        assert_eq!(spec.has(MOVABLEKEYS), *movable, "shape {at}");
+        assert_eq!([keys.first, keys.last, keys.step], *legacy, "layout {at}");
+        assert_eq!(spec.has(MOVABLEKEYS), *movable, "layout {at}");
     }
-    let single: Vec<usize> = SHAPES.iter().map(|(spec, _, _)| spec.single_key).collect();
+    let single: Vec<usize> = LAYOUTS.iter().map(|(spec, _, _)| spec.single_key).collect();
     assert_eq!(single, [0, 0, 0, 0, 0, 0, 0, 2]);
 }
 
-/// The keys of `request` according to the specs of `shape`, or `malformed`.
-fn keys_of(shape: usize, request: &str) -> String {
+/// The keys of `request` according to the specs of `layout`, or `malformed`.
+fn keys_of(layout: usize, request: &str) -> String {
     let words: Vec<&str> = request.split(' ').collect();
     let owned = OwnedArgs::from_slices(&words);
     let mut found = Vec::new();
-    match keys::for_each_key(&SHAPES[shape].0, owned.as_args(), |at, _| found.push(words[at])) {
+    match keys::for_each_key(&LAYOUTS[layout].0, owned.as_args(), |at, _| found.push(words[at])) {
         Ok(()) => found.join(" "),
         Err(keys::MalformedKeys) => "malformed".to_owned(),
     }
@@ -310,7 +310,7 @@ fn keys_of(shape: usize, request: &str) -> String {
 
 #[test]
 fn key_specs_find_keys() {
-    for (shape, request, expected) in [
+    for (layout, request, expected) in [
         (0, "mset a 1 b 2", "a b"),
         (0, "mset a 1 b", "a b"),
         (1, "eval s 2 a b c", "a b"),
@@ -331,11 +331,11 @@ fn key_specs_find_keys() {
         (6, "ping a", ""),
         (7, "object freq k", "k"),
     ] {
-        assert_eq!(keys_of(shape, request), expected, "{request}");
+        assert_eq!(keys_of(layout, request), expected, "{request}");
     }
     let one = OwnedArgs::from_slices(&["get", "k"]);
-    assert_eq!(keys::first_routing_arg(&SHAPES[2].0, one.as_args()), None);
-    assert_eq!(keys::first_routing_arg(&SHAPES[0].0, one.as_args()), Some(1));
+    assert_eq!(keys::first_routing_arg(&LAYOUTS[2].0, one.as_args()), None);
+    assert_eq!(keys::first_routing_arg(&LAYOUTS[0].0, one.as_args()), Some(1));
 }
 
 fn resolve(request: &[&str]) -> String {

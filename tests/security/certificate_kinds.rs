@@ -16,7 +16,7 @@ set -e
 new_key() { echo "-newkey ec -pkeyopt ec_paramgen_curve:$1 -nodes"; }
 openssl req -x509 $(new_key P-256) -subj /CN=authority -keyout ca.key -out ca.cert
 cat ca.cert ca.key > ca.pem
-echo basicConstraints=CA:FALSE > plain
+echo basicConstraints=CA:FALSE > leaf
 echo extendedKeyUsage=serverAuth > for-servers
 issue() {
     openssl req $(new_key $2) -subj /CN=localhost -keyout $1.key -out request
@@ -24,7 +24,7 @@ issue() {
     openssl x509 -req -in request -CA ca.cert -CAkey ca.key -out $name.cert "$@"
     cat $name.cert $name.key > $name.pem
 }
-issue good P-256 -extfile plain
+issue good P-256 -extfile leaf
 "#;
 
 /// A folder with a CA and the certificates that a script issues.
@@ -91,8 +91,8 @@ fn unusual_certificates_of_a_server_work() {
 
 #[test]
 fn the_log_has_the_cure_for_a_client_that_cannot_connect() {
-    let script = "issue long P-256 -extfile plain -sha512\nissue server P-256 -extfile for-servers\n\
-                  issue large P-521 -extfile plain\n\
+    let script = "issue long P-256 -extfile leaf -sha512\nissue server P-256 -extfile for-servers\n\
+                  issue large P-521 -extfile leaf\n\
                   openssl req -x509 $(new_key P-256) -subj /CN=other -keyout other.key -out other.cert\n\
                   cat other.cert other.key > other.pem";
     let Some(folder) = Folder::new(script) else { return };
@@ -114,7 +114,7 @@ fn the_log_has_the_cure_for_a_client_that_cannot_connect() {
 
 #[test]
 fn the_error_of_an_unusable_file_has_the_command_that_converts_it() {
-    let script = "issue large P-521 -extfile plain\nopenssl x509 -in good.cert -outform der -out good.der\n\
+    let script = "issue large P-521 -extfile leaf\nopenssl x509 -in good.cert -outform der -out good.der\n\
                   openssl pkey -in good.key -aes128 -passout pass:word | cat good.cert - > locked.pem";
     let Some(folder) = Folder::new(script) else { return };
     for (file, cure) in [

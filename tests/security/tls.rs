@@ -102,9 +102,9 @@ fn clients_need_a_certificate_of_the_authority_if_configured() {
         assert_eq!(served, expected, "{setting}");
     }
     server.connect().check("CONFIG SET audit-log yes", "OK");
-    let mut plain = crate::support::client::Client::connect(address).expect("a connection");
-    plain.send_line("SET plain text");
-    assert!(plain.try_receive().is_err());
+    let mut unencrypted = crate::support::client::Client::connect(address).expect("a connection");
+    unencrypted.send_line("SET unencrypted text");
+    assert!(unencrypted.try_receive().is_err());
     wait_until("the failure is logged", || server.output().contains("TLS failed"));
     server.connect().check_all("DBSIZE => 0\nCONFIG SET auth-timeout 1 => OK");
     assert!(crate::support::client::Client::connect(address).expect("a connection").is_closed_by_server());
@@ -284,8 +284,9 @@ fn metrics_need_a_certificate_and_probes_do_not() {
     };
     assert!(get("/metrics", &["-cert", cert, "-key", key]).contains("larder_ready"));
     assert!(get("/metrics", &[]).starts_with("HTTP/1.1 403") && get("/healthz", &[]).ends_with("alive\n"));
-    let plain = crate::support::http::get(([127, 0, 0, 1], port.parse().expect("a port")).into(), "/metrics");
-    assert!(!plain.is_ok_and(|(_, page)| page.contains("larder_ready")));
+    let unencrypted =
+        crate::support::http::get(([127, 0, 0, 1], port.parse().expect("a port")).into(), "/metrics");
+    assert!(!unencrypted.is_ok_and(|(_, page)| page.contains("larder_ready")));
 }
 
 #[test]

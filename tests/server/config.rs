@@ -66,9 +66,9 @@ fn other_value(param: &Param) -> String {
         }
         (ValueKind::Memory { .. }, _) => String::from("3145728"),
         (ValueKind::Only { value, .. }, _) => String::from(value),
-        (ValueKind::Plain, "yes") => String::from("no"),
-        (ValueKind::Plain, "no") => String::from("yes"),
-        (ValueKind::Plain, default) => panic!("{}: give a value other than {default:?}", param.name),
+        (ValueKind::Typed, "yes") => String::from("no"),
+        (ValueKind::Typed, "no") => String::from("yes"),
+        (ValueKind::Typed, default) => panic!("{}: give a value other than {default:?}", param.name),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The store at its memory limit, with concurrent writers and changing value sizes.
 //!
 //! The published counters equal a recount, and memory stays within a fixed distance of the limit. Unused
-//! blocks are released, and every write ends.
+//! slabs are released, and every write ends.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
@@ -99,7 +99,7 @@ fn change_keys(keyspace: &Keyspace, seed: u64, operations: usize) {
 fn concurrent_writers_keep_counters_exact_and_memory_bounded() {
     const THREADS: u64 = 4;
     const LIMIT_BYTES: u64 = 16 << 20;
-    // Free cells of blocks may exceed the limit, and so may writes that each thread has reserved but not
+    // Free cells of slabs may exceed the limit, and so may writes that each thread has reserved but not
     // published.
     const BOUND_BYTES: u64 = LIMIT_BYTES + LIMIT_BYTES / 16 + THREADS * (LONGEST as u64 * 2) + (1 << 20);
     let (done, finished) = channel();
@@ -220,7 +220,7 @@ fn drift(shard_bits: u32, limit_bytes: u64) {
 
 #[test]
 fn overhead_per_entry_is_as_documented() {
-    // Sizes that leave much or little of a block unused, and counts that are not powers of two. Expiration
+    // Sizes that leave much or little of a slab unused, and counts that are not powers of two. Expiration
     // times take five bytes here, and the index is at its least efficient.
     for (entries, value_bytes, due, most) in [
         (100_000, 8, ExpiryUpdate::Clear, 20.5),

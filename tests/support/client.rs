@@ -5,7 +5,7 @@
 
 use super::frame::Frame;
 use super::line;
-use super::shape;
+use super::reply_schema;
 use std::collections::VecDeque;
 use std::io::{BufReader, ErrorKind, Result, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -21,7 +21,7 @@ pub struct Client {
     reader: BufReader<TcpStream>,
     raw: Vec<u8>,
     resp3: bool,
-    /// Whether the server is known to be Larder. Each reply to [`cmd`](Self::cmd) must then have the shape that the
+    /// Whether the server is known to be Larder. Each reply to [`cmd`](Self::cmd) must then have the reply schema that the
     /// command table declares.
     pub is_larder: bool,
     /// Push messages (RESP3) that arrived before a reply.
@@ -71,7 +71,7 @@ impl Client {
         let reply = self.reply();
         self.follow(arguments, &reply);
         if self.is_larder {
-            shape::hold(arguments, &self.raw, self.resp3);
+            reply_schema::hold(arguments, &self.raw, self.resp3);
         }
         reply
     }

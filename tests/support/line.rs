@@ -16,14 +16,14 @@ pub fn split(line: &str) -> Vec<Vec<u8>> {
         }
         let (argument, next) = match bytes[at] {
             quote @ (b'"' | b'\'') => quoted(line, at + 1, quote),
-            _ => plain(bytes, at),
+            _ => unquoted(bytes, at),
         };
         arguments.push(argument);
         at = next;
     }
 }
 
-fn plain(bytes: &[u8], start: usize) -> (Vec<u8>, usize) {
+fn unquoted(bytes: &[u8], start: usize) -> (Vec<u8>, usize) {
     let length = bytes[start..].iter().take_while(|byte| **byte != b' ').count();
     (bytes[start..start + length].to_vec(), start + length)
 }

@@ -32,7 +32,7 @@ pub mod overview;
 pub mod pages;
 pub mod paths;
 pub mod port;
+pub mod reply_schema;
 pub mod server;
-pub mod shape;
 pub mod tool;
 pub mod versions;

@@ -199,7 +199,7 @@ groups:
       - alert: LarderPeerConnectionsRejected
         expr: >-
           sum by (job, reason) (
-            increase(larder_cluster_peer_errors_total{reason!~"unresponsive|self_connection|replaced|handshake_timeout|truncated|old_stream|missing_blocks|foreign_slot"}[2m])
+            increase(larder_cluster_peer_errors_total{reason!~"unresponsive|self_connection|replaced|handshake_timeout|truncated|old_stream|missing_changesets|foreign_slot"}[2m])
           ) > 0
           unless on (job) job:larder_failure:firing
         for: 10m

@@ -296,8 +296,8 @@ fn check_texts(config: &Config) -> anyhow::Result<()> {
 
 /// Whether a text is a valid host in replies and gossip; empty is valid.
 fn is_host(text: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
-    text.len() <= HOST_MAX_BYTES && text.bytes().all(is_plain)
+    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
+    text.len() <= HOST_MAX_BYTES && text.bytes().all(is_safe)
 }
 
 /// Listening addresses for other nodes: those of `cluster-bind` that this machine has, or else those for clients.

@@ -122,7 +122,7 @@ impl DoubleText {
     }
 
     /// Formats `value` as Redis 7.4 replies it. Integers have no decimal point. Other values use the fewest digits
-    /// that parse back to the same double, with an exponent only where plain notation is much longer.
+    /// that parse back to the same double, with an exponent only where fixed notation is much longer.
     pub fn format(&mut self, value: f64) -> &[u8] {
         self.len = 0;
         if value.is_nan() {

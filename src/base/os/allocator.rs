@@ -3,11 +3,11 @@
 //! jemalloc reads the symbol `malloc_conf` before `main`, and then the environment variable, which has the last word.
 #![allow(unsafe_code)]
 
-/// - `cache_oblivious` would pad every 64 KiB block of the store by a page (6 %).
+/// - `cache_oblivious` would pad every 64 KiB slab of the store by a page (6 %).
 /// - Background threads return free pages to the system within a second.
 /// - Allocations from 256 KiB on share one arena, so that a large value reuses the pages of one that another thread has stored.
 /// - There is one arena for each core, not four, because each takes 140 KB.
-/// - A thread keeps at most four freed allocations of each size from 4 KiB on. These are mostly blocks of the store, and would
+/// - A thread keeps at most four freed allocations of each size from 4 KiB on. These are mostly slabs of the store, and would
 ///   add up to 0.8 MB.
 ///
 /// Huge pages stay off. They made no difference to a pipelined look-up (0.65 against 0.67 µs), but every 50,000th insertion waited

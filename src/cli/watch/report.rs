@@ -1,4 +1,4 @@
-//! `larder status`: the health status of an overview, its failed checks and its nodes, as plain text.
+//! `larder status`: the health status of an overview, its failed checks and its nodes, as unstyled text.
 //!
 //! `larder top` and `larder cluster status` show the same parts.
 

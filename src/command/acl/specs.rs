@@ -8,7 +8,7 @@ use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::rules::{AuditRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::dispatch::redact;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 
@@ -29,7 +29,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("6.0.0")
         .complexity("O(1).")
         .summary("Returns the user of the connection.")
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     Spec::new("cat", cat)
         .arity(-2)
@@ -40,7 +40,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of categories or commands.")
         .summary("Lists the ACL categories, or the commands of one category.")
         .args(&[Arg::string("categoryname").display("category").optional()])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("users", users)
         .arity(2)
@@ -50,7 +50,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("6.0.0")
         .complexity("O(1).")
         .summary("Lists the names of the ACL users.")
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("list", list)
         .arity(2)
@@ -60,7 +60,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("6.0.0")
         .complexity("O(1).")
         .summary("Lists the ACL users with their rules.")
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("getuser", getuser)
         .arity(3)
@@ -75,7 +75,7 @@ const SUBCOMMANDS: &[Spec] = &[
             ("7.0.0", "Added selectors; key and channel patterns have the form of rules."),
         ])
         .args(&[Arg::string("username")])
-        .reply(Shape::OneOf(&[Shape::Map(&Shape::Bulk, &Shape::Any), Shape::Null]))
+        .reply(Schema::OneOf(&[Schema::Map(&Schema::Bulk, &Schema::Any), Schema::Null]))
         .finish(),
     admin_row("setuser", setuser, -3, "6.0.0")
         .audit(AuditRule::Settings)
@@ -84,21 +84,21 @@ const SUBCOMMANDS: &[Spec] = &[
         .history(&[("6.2.0", "Added channel patterns."), ("7.0.0", "Added selectors and key permissions.")])
         .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()])
         .secret_args(redact::acl_rules)
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     admin_row("deluser", deluser, -3, "6.0.0")
         .audit(AuditRule::Settings)
         .complexity("O(N) where N is the number of users and clients.")
         .summary("Deletes users and closes their connections. In a cluster, all nodes get the change.")
         .args(&[Arg::string("username").multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     admin_row("dryrun", dryrun, -4, "7.0.0")
         .sentinel(SentinelRule::ByPermission)
         .complexity("O(1).")
         .summary("Says whether a user may run a command, without running it.")
         .args(&[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()])
-        .reply(Shape::OneOf(&[Shape::Ok, Shape::Bulk]))
+        .reply(Schema::OneOf(&[Schema::Ok, Schema::Bulk]))
         .finish(),
     admin_row("log", log, -2, "6.0.0")
         .sentinel(SentinelRule::ByPermission)
@@ -106,17 +106,17 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Lists or clears the latest wrong passwords and denied commands.")
         .history(&[("7.2.0", "Added the ID and the timestamps of an entry.")])
         .args(&[Arg::one_of("operation", &[Arg::integer("count"), Arg::flag("reset", "RESET")]).optional()])
-        .reply(Shape::OneOf(&[Shape::Ok, Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any))]))
+        .reply(Schema::OneOf(&[Schema::Ok, Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any))]))
         .finish(),
     admin_row("load", load, 2, "6.0.0")
         .complexity("O(N) where N is the number of users.")
         .summary("Replaces the users of this node by those of `aclfile`.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     admin_row("save", save, 2, "6.0.0")
         .complexity("O(N) where N is the number of users.")
         .summary("Writes the users to `aclfile`.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("genpass", genpass)
         .arity(-2)
@@ -127,7 +127,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns a random password.")
         .args(&[Arg::integer("bits").optional()])
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     Spec { sentinel: SentinelRule::ByPermission, ..help_row("6.0.0", CommandGroup::Server, 0) },
 ];

@@ -20,7 +20,7 @@ use larder_hub::clients::{Client, PauseKind, flag};
 use larder_hub::events::action::{Action, Cause};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use std::sync::Arc;
 
 /// Flags of subcommands that affect only their own connection.
@@ -72,7 +72,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("5.0.0")
         .complexity("O(1).")
         .summary("Returns the ID of the connection, which is never reused.")
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("info", info)
         .arity(2)
@@ -83,7 +83,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("6.2.0")
         .complexity("O(1).")
         .summary("Returns information about the connection.")
-        .reply(Shape::Verbatim)
+        .reply(Schema::Verbatim)
         .finish(),
     Spec::new("list", list)
         .arity(-2)
@@ -98,7 +98,7 @@ const SUBCOMMANDS: &[Spec] = &[
             CLIENT_TYPES.optional().since("5.0.0"),
             Arg::integer("client-id").token("ID").optional().multiple().since("6.2.0"),
         ])
-        .reply(Shape::Verbatim)
+        .reply(Schema::Verbatim)
         .finish(),
     Spec::new("kill", kill)
         .arity(-3)
@@ -116,7 +116,7 @@ const SUBCOMMANDS: &[Spec] = &[
                 Arg::one_of("new-format", KILL_FILTERS).multiple(),
             ],
         )])
-        .reply(Shape::OneOf(&[Shape::Ok, Shape::Integer]))
+        .reply(Schema::OneOf(&[Schema::Ok, Schema::Integer]))
         .finish(),
     Spec::new("setname", set_own_name)
         .arity(3)
@@ -128,7 +128,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Sets the name of the connection. An empty name removes it.")
         .tips(ALL_NODES)
         .args(&[Arg::string("connection-name")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("getname", get_name)
         .arity(2)
@@ -138,7 +138,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("2.6.9")
         .complexity("O(1).")
         .summary("Returns the name of the connection.")
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("setinfo", set_info)
         .arity(4)
@@ -153,7 +153,7 @@ const SUBCOMMANDS: &[Spec] = &[
             "attr",
             &[Arg::string("libname").token("LIB-NAME"), Arg::string("libver").token("LIB-VER")],
         )])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("no-evict", no_evict)
         .arity(3)
@@ -164,7 +164,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Sets whether the connection is exempt from maxmemory-clients.")
         .args(&[ON_OFF])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("no-touch", no_touch)
         .arity(3)
@@ -174,7 +174,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Sets whether commands of the connection count as accesses for LRU and LFU.")
         .args(&[ON_OFF])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("import-source", import_source)
         .arity(3)
@@ -184,7 +184,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Sets whether the connection sees expired keys, which the server then keeps for an import.")
         .args(&[ON_OFF])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("pause", pause)
         .arity(-3)
@@ -200,7 +200,7 @@ const SUBCOMMANDS: &[Spec] = &[
                 .optional()
                 .since("6.2.0"),
         ])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("unpause", unpause)
         .arity(2)
@@ -209,7 +209,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("6.2.0")
         .complexity("O(N) where N is the number of connections.")
         .summary("Resumes the clients that CLIENT PAUSE suspended.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("reply", reply)
         .arity(3)
@@ -223,7 +223,7 @@ const SUBCOMMANDS: &[Spec] = &[
             "action",
             &[Arg::flag("on", "ON"), Arg::flag("off", "OFF"), Arg::flag("skip", "SKIP")],
         )])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("unblock", unblock)
         .arity(-3)
@@ -238,7 +238,7 @@ const SUBCOMMANDS: &[Spec] = &[
             Arg::one_of("unblock-type", &[Arg::flag("timeout", "TIMEOUT"), Arg::flag("error", "ERROR")])
                 .optional(),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("capa", capa)
         .arity(-3)
@@ -248,7 +248,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Announces capabilities of the client. Only `databases` has an effect: it allows SELECT in a cluster.")
         .args(&[Arg::string("capability").multiple()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     tracking::TRACKING,
     tracking::CACHING,

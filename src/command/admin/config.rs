@@ -22,7 +22,7 @@ use larder_hub::events::action::{Action, Cause};
 use larder_hub::security::users::UserRules;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// The parameters that must stay the same for a key whose slot moves, or that place its replicas. In a cluster, CONFIG SET
 /// changes them at all nodes.
@@ -56,7 +56,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Returns the parameters whose names match one of the patterns.")
         .history(&[("7.0.0", "Added support for several patterns.")])
         .args(&[Arg::string("parameter").multiple()])
-        .reply(Shape::Map(&Shape::Bulk, &Shape::Bulk))
+        .reply(Schema::Map(&Schema::Bulk, &Schema::Bulk))
         .finish(),
     Spec::new("set", set)
         .arity(-4)
@@ -70,7 +70,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Sets configuration parameters: all of them, or none if one is invalid.")
         .history(&[("7.0.0", "Added support for several parameters.")])
         .args(&[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("resetstat", resetstat)
         .arity(2)
@@ -80,7 +80,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("2.0.0")
         .complexity("O(1).")
         .summary("Resets the statistics that INFO shows.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("rewrite", rewrite)
         .arity(2)
@@ -90,7 +90,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("2.8.0")
         .complexity("O(1).")
         .summary("Writes the current configuration to the file and keeps its comments.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     help_row("5.0.0", CommandGroup::Server, 0),
 ];

@@ -25,7 +25,7 @@ use larder_hub::mailboxes::persistence::Restriction;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Proto;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use std::sync::Arc;
 
 /// Flags of commands that are allowed in every state of a connection.
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Authenticates the connection.")
         .history(&[("6.0.0", "Added the username.")])
         .args(&[Arg::string("username").optional().since("6.0.0"), Arg::string("password")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("hello", hello)
         .arity(-1)
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             ],
         )
         .optional()])
-        .reply(Shape::Map(&Shape::Bulk, &Shape::Any))
+        .reply(Schema::Map(&Schema::Bulk, &Schema::Any))
         .finish(),
     Spec::new("ping", ping)
         .arity(-1)
@@ -79,10 +79,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns PONG, or the given message, to show that the server is alive.")
         .args(&[Arg::string("message").optional()])
-        .reply(Shape::OneOf(&[
-            Shape::Exactly("PONG"),
-            Shape::Bulk,
-            Shape::Tuple(&[Shape::Bulk, Shape::Bulk]),
+        .reply(Schema::OneOf(&[
+            Schema::Exactly("PONG"),
+            Schema::Bulk,
+            Schema::Tuple(&[Schema::Bulk, Schema::Bulk]),
         ]))
         .finish(),
     Spec::new("echo", echo)
@@ -94,7 +94,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the given message.")
         .args(&[Arg::string("message")])
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     Spec::new("quit", quit)
         .arity(-1)
@@ -106,7 +106,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Closes the connection.")
         .deprecated("7.2.0", "just closing the connection")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("reset", reset)
         .arity(1)
@@ -117,7 +117,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .for_subscribers()
         .complexity("O(1).")
         .summary("Resets the connection to its initial state.")
-        .reply(Shape::Exactly("RESET"))
+        .reply(Schema::Exactly("RESET"))
         .finish(),
     Spec::new("select", select)
         .arity(2)
@@ -128,7 +128,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Selects the database of the connection.")
         .args(&[Arg::integer("index")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("readonly", readonly)
         .arity(1)
@@ -138,7 +138,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("3.0.0")
         .complexity("O(1).")
         .summary("Enables reads from replicas, whose values may be outdated.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("readwrite", readwrite)
         .arity(1)
@@ -148,7 +148,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("3.0.0")
         .complexity("O(1).")
         .summary("Disables reads from replicas.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("asking", ok_in_cluster)
         .arity(1)
@@ -160,7 +160,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary(
             "Announces a request after an ASK redirection. It has no effect, and fails outside a cluster.",
         )
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
 ];
 

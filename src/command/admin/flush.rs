@@ -16,7 +16,7 @@ use larder_base::slot::Slot;
 use larder_hub::events::Removal;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::Db;
 
 /// Rows of the command table.
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of watched keys.")
         .summary("Swaps two databases.")
         .args(&[Arg::integer("index1"), Arg::integer("index2")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
 ];
 
@@ -63,7 +63,7 @@ const fn flusher(name: &'static str, handler: Handler, summary: &'static str) ->
         .summary(summary)
         .history(HISTORY)
         .args(FLUSH_TYPE)
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
 }
 
 fn flushdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

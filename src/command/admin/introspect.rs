@@ -19,7 +19,7 @@ use larder_hub::clients::flag;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::new("command", info_all)
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("command", info_all)
     .gateway(GatewayRule::AnyNode)
     .complexity("O(N) where N is the number of commands.")
     .summary("Returns the arity, flags, keys, categories and subcommands of all commands.")
-    .reply(Shape::Array(&DESCRIPTION))
+    .reply(Schema::Array(&DESCRIPTION))
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
@@ -48,7 +48,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AnyNode)
         .complexity("O(1).")
         .summary("Returns the number of commands, without subcommands.")
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("info", info)
         .arity(-2)
@@ -63,7 +63,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Returns information about the given commands, or all. An unknown name gives null.")
         .history(&[("7.0.0", "The command names became optional.")])
         .args(&[Arg::string("command-name").optional().multiple()])
-        .reply(Shape::Array(&Shape::OneOf(&[DESCRIPTION, Shape::Null])))
+        .reply(Schema::Array(&Schema::OneOf(&[DESCRIPTION, Schema::Null])))
         .finish(),
     Spec::new("docs", docs)
         .arity(-2)
@@ -77,7 +77,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of commands requested.")
         .summary("Returns the documentation of the given commands, or of all.")
         .args(&[Arg::string("command-name").optional().multiple()])
-        .reply(Shape::Map(&Shape::Bulk, &DOCUMENTATION))
+        .reply(Schema::Map(&Schema::Bulk, &DOCUMENTATION))
         .finish(),
     Spec::new("list", list)
         .arity(-2)
@@ -100,7 +100,7 @@ const SUBCOMMANDS: &[Spec] = &[
         )
         .token("FILTERBY")
         .optional()])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("getkeys", get_keys)
         .arity(-3)
@@ -113,7 +113,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of arguments.")
         .summary("Returns the keys in a complete command.")
         .args(&FULL_COMMAND)
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("getkeysandflags", get_keys_and_flags)
         .arity(-3)
@@ -126,7 +126,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of arguments.")
         .summary("Returns the keys in a complete command, with their access flags.")
         .args(&FULL_COMMAND)
-        .reply(Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Set(&Shape::Simple)])))
+        .reply(Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Set(&Schema::Simple)])))
         .finish(),
     Spec {
         sentinel: SentinelRule::ByPermission,
@@ -135,22 +135,22 @@ const SUBCOMMANDS: &[Spec] = &[
 ];
 
 /// A command in COMMAND: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
-const DESCRIPTION: Shape = Shape::Tuple(&[
-    Shape::Bulk,
-    Shape::Integer,
-    Shape::Set(&Shape::Simple),
-    Shape::Integer,
-    Shape::Integer,
-    Shape::Integer,
-    Shape::Set(&Shape::Simple),
-    Shape::Set(&Shape::Bulk),
-    Shape::Set(&Shape::Map(&Shape::Bulk, &Shape::Any)),
+const DESCRIPTION: Schema = Schema::Tuple(&[
+    Schema::Bulk,
+    Schema::Integer,
+    Schema::Set(&Schema::Simple),
+    Schema::Integer,
+    Schema::Integer,
+    Schema::Integer,
+    Schema::Set(&Schema::Simple),
+    Schema::Set(&Schema::Bulk),
+    Schema::Set(&Schema::Map(&Schema::Bulk, &Schema::Any)),
     // The subcommands. Redis writes an empty list as a set.
-    Shape::OneOf(&[Shape::Array(&Shape::Any), Shape::Set(&Shape::Any)]),
+    Schema::OneOf(&[Schema::Array(&Schema::Any), Schema::Set(&Schema::Any)]),
 ]);
 
 /// A command in COMMAND DOCS, as a map of its documented properties.
-const DOCUMENTATION: Shape = Shape::Map(&Shape::Bulk, &Shape::Any);
+const DOCUMENTATION: Schema = Schema::Map(&Schema::Bulk, &Schema::Any);
 
 const FULL_COMMAND: [Arg; 2] = [Arg::string("command"), Arg::string("arg").optional().multiple()];
 
@@ -165,7 +165,7 @@ pub(crate) const fn help_row(since: &'static str, group: CommandGroup, categorie
         .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")
         .summary("Lists the subcommands.")
-        .reply(Shape::Array(&Shape::Simple))
+        .reply(Schema::Array(&Schema::Simple))
         .finish()
 }
 
@@ -548,7 +548,7 @@ mod tests {
     use larder_resp::args::OwnedArgs;
     use larder_resp::reply::{Proto, Reply};
     use larder_resp::reply_framing::{ReplyFramer, split_elements};
-    use larder_resp::shape::Shape;
+    use larder_resp::reply_schema::Schema;
     use std::io::IoSlice;
 
     /// Returns the single reply that `write` writes.
@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn every_description_has_ten_elements_of_the_declared_shapes() {
+    fn every_description_has_ten_elements_of_the_declared_schemas() {
         for proto in [Proto::Resp2, Proto::Resp3] {
             for entry in families::table().all() {
                 let reply = written(proto, |reply| write_info(reply, entry));
@@ -618,7 +618,7 @@ mod tests {
                         check_arguments(command, value);
                         true
                     }
-                    "flags" => Shape::Set(&Shape::Simple).check(value, Proto::Resp3).is_ok(),
+                    "flags" => Schema::Set(&Schema::Simple).check(value, Proto::Resp3).is_ok(),
                     "key_spec_index" => value.starts_with(b":"),
                     _ => value.starts_with(b"$"),
                 };

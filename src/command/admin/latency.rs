@@ -15,7 +15,7 @@ use larder_hub::stats::histogram::Distribution;
 use larder_hub::stats::latency::{LatencyEvent, LatencySample};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("latency", SUBCOMMANDS)
@@ -40,7 +40,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "O(N) where N is the number of events.",
         "Returns the latest and the longest sample of every event.",
         &[],
-        Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Integer, Shape::Integer, Shape::Integer])),
+        Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Integer, Schema::Integer, Schema::Integer])),
     ),
     query_spec(
         "history",
@@ -49,7 +49,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "O(N) where N is the number of samples.",
         "Returns the samples of an event, oldest first: Unix time in seconds, latency in milliseconds.",
         &[Arg::string("event")],
-        Shape::Array(&Shape::Tuple(&[Shape::Integer, Shape::Integer])),
+        Schema::Array(&Schema::Tuple(&[Schema::Integer, Schema::Integer])),
     ),
     Spec::new("reset", reset)
         .arity(-2)
@@ -60,7 +60,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Removes the samples of the given events, or of all, and returns the number of events.")
         .args(&[Arg::string("event").optional().multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     query_spec(
         "doctor",
@@ -69,7 +69,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "O(N) where N is the number of samples.",
         "Returns a report about the events, with advice.",
         &[],
-        Shape::Verbatim,
+        Schema::Verbatim,
     ),
     query_spec(
         "graph",
@@ -78,7 +78,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "O(N) where N is the number of samples.",
         "Draws the samples of an event as a graph.",
         &[Arg::string("event")],
-        Shape::Verbatim,
+        Schema::Verbatim,
     ),
     Spec::new("histogram", histogram)
         .arity(-2)
@@ -89,7 +89,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of commands.")
         .summary("Returns the cumulative latency distribution of the given commands, or of all.")
         .args(&[Arg::string("command").optional().multiple()])
-        .reply(Shape::Map(&Shape::Bulk, &Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .reply(Schema::Map(&Schema::Bulk, &Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     help_row("2.8.13", CommandGroup::Server, 0),
 ];
@@ -101,7 +101,7 @@ const fn query_spec(
     complexity: &'static str,
     summary: &'static str,
     args: &'static [Arg],
-    shape: Shape,
+    schema: Schema,
 ) -> Spec {
     Spec::new(name, handler)
         .arity(arity)
@@ -112,7 +112,7 @@ const fn query_spec(
         .complexity(complexity)
         .summary(summary)
         .args(args)
-        .reply(shape)
+        .reply(schema)
         .finish()
 }
 

@@ -20,7 +20,7 @@ use larder_hub::memory::allocator::{self, AllocatorBytes};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("memory", SUBCOMMANDS)
@@ -43,29 +43,29 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the bytes that a key and its value use, with their share of the structures.")
         .args(&[Arg::key("key", 0), Arg::integer("count").token("SAMPLES").optional()])
-        .reply(Shape::OneOf(&[Shape::Integer, Shape::Null]))
+        .reply(Schema::OneOf(&[Schema::Integer, Schema::Null]))
         .finish(),
     row(
         "stats",
         stats,
         ALL_SHARDS_TIPS,
         "Returns details of the memory usage, in bytes.",
-        Shape::Map(&Shape::Bulk, &Shape::Any),
+        Schema::Map(&Schema::Bulk, &Schema::Any),
     ),
-    row("doctor", doctor, ALL_SHARDS_TIPS, "Returns a report about memory problems.", Shape::Verbatim),
+    row("doctor", doctor, ALL_SHARDS_TIPS, "Returns a report about memory problems.", Schema::Verbatim),
     row(
         "malloc-stats",
         malloc_stats,
         ALL_SHARDS_TIPS,
         "Returns the statistics of the allocator.",
-        Shape::Verbatim,
+        Schema::Verbatim,
     ),
     row(
         "purge",
         purge,
         &["request_policy:all_shards", "response_policy:all_succeeded"],
         "Returns the allocator's free pages to the operating system.",
-        Shape::Ok,
+        Schema::Ok,
     ),
     help_row("4.0.0", CommandGroup::Server, 0),
 ];
@@ -75,7 +75,7 @@ const fn row(
     handler: Handler,
     tips: &'static [&'static str],
     summary: &'static str,
-    shape: Shape,
+    schema: Schema,
 ) -> Spec {
     Spec::new(name, handler)
         .arity(2)
@@ -85,7 +85,7 @@ const fn row(
         .follows_database()
         .complexity("O(1).")
         .summary(summary)
-        .reply(shape)
+        .reply(schema)
         .finish()
 }
 
@@ -266,7 +266,7 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         if sums.reusable > sums.used / 8 {
             let _ = writeln!(
                 text,
-                "{} bytes between entries are free. New entries use them first, and empty blocks return to the \
+                "{} bytes between entries are free. New entries use them first, and empty slabs return to the \
                  system over time.",
                 sums.reusable
             );

@@ -15,7 +15,7 @@ use larder_hub::Hub;
 use larder_hub::clients::OutputBufferLimit;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::new("monitor", monitor)
@@ -25,7 +25,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("monitor", monitor)
     .since("1.0.0")
     .complexity("O(1). The connection then receives a line for each command.")
     .summary("Streams every command that the server runs to this connection.")
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish()];
 
 fn monitor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

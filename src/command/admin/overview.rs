@@ -9,7 +9,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use larder_hub::security::user::User;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 const NAME: &str = "overview";
 
@@ -24,7 +24,7 @@ pub const COMMANDS: &[Spec] = &[Spec::new(NAME, overview)
     .gateway(GatewayRule::ThisNode)
     .complexity("O(N) where N is the number of nodes, at most once per second.")
     .summary("Returns the state of the server or of its whole cluster as JSON.")
-    .reply(Shape::Bulk)
+    .reply(Schema::Bulk)
     .finish()];
 
 /// The command for which a request of the page stands.

@@ -15,7 +15,7 @@ use larder_base::num::parse_i64;
 use larder_base::version::LARDER_VERSION;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AnyNode)
         .complexity("O(1).")
         .summary("Returns the server time: Unix time in seconds, and the microseconds.")
-        .reply(Shape::Tuple(&[Shape::Bulk, Shape::Bulk]))
+        .reply(Schema::Tuple(&[Schema::Bulk, Schema::Bulk]))
         .finish(),
     Spec::new("wait", wait)
         .arity(3)
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Waits until a number of replicas have all writes of the client, and returns how many do.")
         .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("waitaof", waitaof)
         .arity(4)
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the numbers of local and replicated append-only files: always 0, at once.")
         .args(&[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")])
-        .reply(Shape::Tuple(&[Shape::Integer, Shape::Integer]))
+        .reply(Schema::Tuple(&[Schema::Integer, Schema::Integer]))
         .finish(),
     Spec::container(
         "module",
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                 .gateway(GatewayRule::AnyNode)
                 .complexity("O(1).")
                 .summary("Lists the loaded modules: always none.")
-                .reply(Shape::Array(&Shape::Any))
+                .reply(Schema::Array(&Schema::Any))
                 .finish(),
             help_row("5.0.0", CommandGroup::Server, 0),
         ],
@@ -85,7 +85,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Displays a random larder shelf and the server version.")
         .args(&[Arg::integer("version").token("VERSION").optional()])
-        .reply(Shape::Verbatim)
+        .reply(Schema::Verbatim)
         .finish(),
 ];
 

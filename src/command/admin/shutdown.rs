@@ -10,7 +10,7 @@ use larder_hub::mailboxes::persistence::Ending;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::new("shutdown", shutdown)
@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("shutdown", shutdown)
         Arg::flag("force", "FORCE").optional().since("7.0.0"),
         Arg::flag("abort", "ABORT").optional().since("7.0.0"),
     ])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish()];
 
 #[derive(Debug, Default, PartialEq, Eq)]

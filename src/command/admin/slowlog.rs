@@ -13,7 +13,7 @@ use larder_base::text::printable;
 use larder_hub::stats::slowlog::{ARG_BYTES_MAX, ARGS_MAX, SlowlogEntry};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Entries that SLOWLOG GET returns without a count.
 const COUNT_DEFAULT: usize = 10;
@@ -38,7 +38,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Returns the latest entries of the slow log.")
         .history(&[("4.0.0", "Added address, port and name of the client.")])
         .args(&[Arg::integer("count").optional()])
-        .reply(Shape::Array(&ENTRY))
+        .reply(Schema::Array(&ENTRY))
         .finish(),
     Spec::new("len", len)
         .arity(2)
@@ -49,7 +49,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .follows_database()
         .complexity("O(1).")
         .summary("Returns the number of entries in the slow log.")
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("reset", reset)
         .arity(2)
@@ -59,18 +59,18 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("2.2.12")
         .complexity("O(N) where N is the number of entries.")
         .summary("Removes all entries from the slow log.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     help_row("6.2.0", CommandGroup::Server, 0),
 ];
 
-const ENTRY: Shape = Shape::Tuple(&[
-    Shape::Integer,
-    Shape::Integer,
-    Shape::Integer,
-    Shape::Array(&Shape::Bulk),
-    Shape::Bulk,
-    Shape::Bulk,
+const ENTRY: Schema = Schema::Tuple(&[
+    Schema::Integer,
+    Schema::Integer,
+    Schema::Integer,
+    Schema::Array(&Schema::Bulk),
+    Schema::Bulk,
+    Schema::Bulk,
 ]);
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -17,7 +17,7 @@ use larder_hub::clients::flag;
 use larder_hub::tracking::TrackingOptions;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use std::sync::atomic::Ordering;
 
 /// The row of CLIENT TRACKING.
@@ -39,7 +39,7 @@ pub(crate) const TRACKING: Spec = Spec::new("tracking", tracking)
         Arg::flag("optout", "OPTOUT").optional(),
         Arg::flag("noloop", "NOLOOP").optional(),
     ])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish();
 
 /// The row of CLIENT CACHING.
@@ -52,7 +52,7 @@ pub(crate) const CACHING: Spec = Spec::new("caching", caching)
     .complexity("O(1).")
     .summary("Sets whether the keys of the next command or transaction are tracked.")
     .args(&[Arg::one_of("mode", &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")])])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish();
 
 /// The row of CLIENT TRACKINGINFO.
@@ -64,7 +64,7 @@ pub(crate) const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
     .since("6.2.0")
     .complexity("O(1).")
     .summary("Returns the state of client-side caching for the connection.")
-    .reply(Shape::Map(&Shape::Bulk, &Shape::Any))
+    .reply(Schema::Map(&Schema::Bulk, &Schema::Any))
     .finish();
 
 /// The row of CLIENT GETREDIR.
@@ -76,7 +76,7 @@ pub(crate) const GETREDIR: Spec = Spec::new("getredir", get_redir)
     .since("6.0.0")
     .complexity("O(1).")
     .summary("Returns the ID of the client that receives the invalidations, or -1 without tracking.")
-    .reply(Shape::Integer)
+    .reply(Schema::Integer)
     .finish();
 
 /// Options of CLIENT TRACKING.

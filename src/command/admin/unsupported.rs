@@ -9,7 +9,7 @@ use crate::core::spec::{CommandGroup, Spec, category};
 use crate::dispatch::redact;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -20,7 +20,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("1.0.0")
         .complexity(COMPLEXITY)
         .summary(SUMMARY)
-        .reply(Shape::Nothing)
+        .reply(Schema::Nothing)
         .finish(),
     Spec::new("migrate", no_migration)
         .arity(-6)
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity(COMPLEXITY)
         .summary(SUMMARY)
         .args(MIGRATE_ARGS)
-        .reply(Shape::Nothing)
+        .reply(Schema::Nothing)
         .finish(),
 ];
 

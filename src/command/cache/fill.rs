@@ -94,28 +94,28 @@ impl Fill {
     }
 
     /// Tells GUARD of a write without a token, also if its condition will fail. Returns a fill only under REFRESH.
-    /// A write `is_plain` without a condition and without GET. Call it before the key is looked up for the write.
+    /// A write `is_unconditional` if it has neither a condition nor GET. Call it before the key is looked up for the write.
     #[inline]
-    pub(crate) fn without_token(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
+    pub(crate) fn without_token(cx: &mut Cx<'_>, key: &Key<'_>, is_unconditional: bool) -> Option<Self> {
         cx.data.rules?;
-        Self::of_last_fill_lease(cx, key, is_plain)
+        Self::of_last_fill_lease(cx, key, is_unconditional)
     }
 
     #[inline(never)]
-    fn of_last_fill_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
+    fn of_last_fill_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_unconditional: bool) -> Option<Self> {
         let fill_lease = *cx.data.db(key).observers().fill_lease(key.bytes)?;
         let rule = cx.data.rule(key.bytes).filter(|rule| rule.options.guard)?;
         let now_ms = cx.now_ms;
         let costs_ms = [fill_lease.loading_since_ms, fill_lease.terms.period.start_ms]
             .map(|ms| now_ms.saturating_sub(ms));
         let cost_ms = costs_ms.into_iter().find(|&cost_ms| cost_ms <= COST_MAX_MS)?;
-        let is_in_time = fill_lease.accepts_plain_fill(now_ms);
+        let is_in_time = fill_lease.accepts_unconditional_fill(now_ms);
         // A write after the fill lease teaches the rule that its fill leases are too short.
         if fill_lease.is_unfilled_miss() || is_in_time && fill_lease.is_open(now_ms) {
             count_fill(rule, cost_ms);
         }
         learn_from_write(cx, key, &fill_lease, cost_ms);
-        let is_marked = rule.options.refresh && is_plain && is_in_time && !cx.data.keeps_locks;
+        let is_marked = rule.options.refresh && is_unconditional && is_in_time && !cx.data.keeps_locks;
         is_marked.then_some(Self { cost_ms, has_token: false })
     }
 
@@ -135,7 +135,7 @@ impl Fill {
                 count_fill(rule, self.cost_ms);
             }
         } else if let Some(fill_lease) = cx.data.db(key).fill_leases().get_mut(key.bytes) {
-            fill_lease.record_plain_fill();
+            fill_lease.record_unconditional_fill();
         }
     }
 }

@@ -19,7 +19,7 @@ use larder_hub::cache::key_shapes::WAIT_MAX_MS;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::key::Key;
 use larder_store::observe::fill_leases::{FillLease, Grant};
 use larder_store::observe::fill_registry::FILL_LEASE_KEY_BYTES_MAX;
@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("lease-milliseconds").token("LEASE").optional(),
             Arg::integer("wait-milliseconds").token("WAIT").optional(),
         ])
-        .reply(Shape::Tuple(&[Shape::Bulk, Shape::BulkOrNull, Shape::BulkOrNull]))
+        .reply(Schema::Tuple(&[Schema::Bulk, Schema::BulkOrNull, Schema::BulkOrNull]))
         .finish(),
     Spec::new("unlease", unlease)
         .arity(3)
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns a fill lease of GETLEASE without a value, so that another client can load the key.")
         .args(&[Arg::key("key", 0), Arg::string("token")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

@@ -11,7 +11,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use larder_hub::stats::usage::HOT_KEYS_MAX;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("hotkeys", SUBCOMMANDS)
@@ -31,7 +31,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AllNodes(NodeMerge::HotKeys))
         .complexity("O(1).")
         .summary("Returns the keys with the most requests in the last seconds.")
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::OneOf(&[Shape::Bulk, Shape::Integer]))))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::OneOf(&[Schema::Bulk, Schema::Integer]))))
         .finish(),
     Spec::new("reset", reset)
         .arity(2)
@@ -42,7 +42,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .complexity("O(1).")
         .summary("Forgets the requests so far.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     help_row("8.6.0", CommandGroup::Server, 0),
 ];

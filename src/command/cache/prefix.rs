@@ -12,7 +12,7 @@ use larder_hub::events::action::{Action, Cause};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)
@@ -44,7 +44,7 @@ const SUBCOMMANDS: &[Spec] = &[
             Arg::one_of("evict", YES_OR_NO).token("EVICT").optional(),
             Arg::one_of("compress", YES_OR_NO).token("COMPRESS").optional(),
         ])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("del", del)
         .arity(-3)
@@ -54,7 +54,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of rules.")
         .summary("Removes a rule that PREFIX SET has created.")
         .args(&[Arg::string("prefix"), DB])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("list", list)
         .arity(2)
@@ -63,7 +63,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Returns the rules in effect.")
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::OneOf(&[Shape::BulkOrNull, Shape::Integer]))))
+        .reply(Schema::Array(&Schema::Map(
+            &Schema::Bulk,
+            &Schema::OneOf(&[Schema::BulkOrNull, Schema::Integer]),
+        )))
         .finish(),
     Spec::new("stats", prefix_stats::stats)
         .arity(-2)
@@ -74,7 +77,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of rules.")
         .summary("Returns the use of this node's keys, for each rule and for the most used prefixes.")
         .args(&[Arg::string("prefix").optional()])
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     Spec::new("resetstat", prefix_stats::reset)
         .arity(2)
@@ -84,7 +87,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Sets the counts of `PREFIX STATS` to zero.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     help_row("1.0.0", CommandGroup::Server, 0),
 ];

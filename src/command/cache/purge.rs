@@ -23,7 +23,7 @@ use larder_hub::cache::purge::{PURGES_MAX, Purge, PurgeProgress};
 use larder_hub::events::Removal;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::index::purge::PurgeTarget;
 
 /// Tags in one request.
@@ -73,7 +73,7 @@ const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
         .since("1.0.0")
         .gateway(GatewayRule::WholeCluster)
         .whole_database()
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
 }
 
 fn prefix(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! The early refresh of a value whose load has a known cost: shortly before its TTL ends, one client reloads it.
 //!
-//! GETLEASE gives that client a token. A plain read can only get null, which ends the key early for that client. So it
+//! GETLEASE gives that client a token. An ordinary read can only get null, which ends the key early for that client. So it
 //! happens only under the option REFRESH, with which the operator has declared the keys to be copies.
 
 use crate::cache::fill::{WINDOW_COSTS, fill_lease_ms, open_fill_lease};

@@ -1,7 +1,7 @@
 //! The effects of the prefix rules on writes: `JITTER`, `TTL`, `MAXTTL`, and the share of the keys with `EVICT no`.
 //!
 //! `TTL` and `MAXTTL` correct the keys of a write after its handler, under the same locks. So they hold for every
-//! command, and replicas get the result. Only the handlers know which writes are plain, so they ask for the jitter.
+//! command, and replicas get the result. Only the handlers know which writes are unconditional, so they ask for the jitter.
 //!
 //! The writes of an import stay as their source has made them.
 
@@ -88,7 +88,7 @@ pub(crate) fn requested_expires_at_ms(db: &Db, found: Found) -> Option<u64> {
     db.expires_at_ms(found).filter(|_| !db.attributes(found).has_rule_ttl())
 }
 
-/// The expiration of a plain write, with the jitter of the key's rule. A write is plain if it has neither a
+/// The expiration of an unconditional SET, with the jitter of the key's rule. A write is unconditional if it has neither a
 /// condition nor GET, and no absolute time.
 #[inline(never)]
 pub(crate) fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {

@@ -142,11 +142,11 @@ pub(super) fn unsupported(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 mod tests {
     use crate::cluster::specs::{SUBCOMMANDS, UNSUPPORTED};
     use crate::core::spec::Spec;
-    use larder_resp::shape::Shape;
+    use larder_resp::reply_schema::Schema;
 
     #[test]
     fn every_unsupported_subcommand_gives_a_reason() {
-        let is_unsupported = |spec: &&Spec| spec.reply == Some(Shape::Nothing);
+        let is_unsupported = |spec: &&Spec| spec.reply == Some(Schema::Nothing);
         let summaries: Vec<&str> =
             SUBCOMMANDS.iter().filter(is_unsupported).map(|spec| spec.summary).collect();
         assert!(!summaries.is_empty());

@@ -1,6 +1,6 @@
 //! CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and SLOT-STATS.
 //!
-//! They show only slots that this node owns. Keys of a slot that is being imported stay hidden until the slot
+//! They show only slots that this node owns. Keys of a slot that is arriving stay hidden until the slot
 //! table changes.
 
 use std::cmp::Reverse;

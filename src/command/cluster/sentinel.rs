@@ -19,7 +19,7 @@ use larder_hub::clients::flag;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("sentinel", SUBCOMMANDS)
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("sentinel", SUBCOMMANDS)
 const SUBCOMMANDS: &[Spec] = &[
     named_row("get-master-addr-by-name", master_address)
         .summary("Returns the host and the port of the gateway that clients should use.")
-        .reply(Shape::ArrayOrNull(&Shape::Bulk))
+        .reply(Schema::ArrayOrNull(&Schema::Bulk))
         .finish(),
     named_row("master", master)
         .summary("Describes the gateway that clients should use.")
@@ -41,39 +41,39 @@ const SUBCOMMANDS: &[Spec] = &[
     row("masters", masters)
         .arity(2)
         .summary("Returns a list with the reply of SENTINEL MASTER.")
-        .reply(Shape::Array(&FIELDS))
+        .reply(Schema::Array(&FIELDS))
         .finish(),
     named_row("sentinels", sentinels)
         .summary("Lists the Sentinel ports of the other nodes.")
-        .reply(Shape::Array(&FIELDS))
+        .reply(Schema::Array(&FIELDS))
         .finish(),
-    named_row("replicas", replicas).summary(NO_REPLICAS).reply(Shape::Array(&FIELDS)).finish(),
+    named_row("replicas", replicas).summary(NO_REPLICAS).reply(Schema::Array(&FIELDS)).finish(),
     named_row("slaves", replicas)
         .summary(NO_REPLICAS)
         .deprecated("5.0.0", "`SENTINEL REPLICAS`")
-        .reply(Shape::Array(&FIELDS))
+        .reply(Schema::Array(&FIELDS))
         .finish(),
     named_row("ckquorum", check_quorum)
         .summary("Checks that the cluster has the quorum to name another master.")
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
         .finish(),
-    row("myid", own_id).arity(2).summary("Returns the ID of this node.").reply(Shape::Bulk).finish(),
+    row("myid", own_id).arity(2).summary("Returns the ID of this node.").reply(Schema::Bulk).finish(),
     row("is-master-down-by-addr", is_master_down)
         .arity(6)
         .args(&[Arg::string("ip"), Arg::integer("port"), Arg::integer("current-epoch"), Arg::string("runid")])
         .summary("Says whether this node cannot confirm the master with this address. It never casts a vote.")
-        .reply(Shape::Tuple(&[Shape::Integer, Shape::Bulk, Shape::Integer]))
+        .reply(Schema::Tuple(&[Schema::Integer, Schema::Bulk, Schema::Integer]))
         .finish(),
     row("info-cache", info_cache)
         .arity(-3)
         .args(&[Arg::string("master-name").multiple()])
         .summary("Returns the name of the master with an empty entry, because no INFO is cached.")
-        .reply(Shape::Array(&Shape::Any))
+        .reply(Schema::Array(&Schema::Any))
         .finish(),
     row("pending-scripts", pending_scripts)
         .arity(2)
         .summary("Returns an empty list, because a failover runs no scripts.")
-        .reply(Shape::Array(&Shape::Any))
+        .reply(Schema::Array(&Schema::Any))
         .finish(),
     row("config", config)
         .arity(-4)
@@ -94,7 +94,7 @@ const SUBCOMMANDS: &[Spec] = &[
 ];
 
 const MASTER_NAME: &[Arg] = &[Arg::string("master-name")];
-const FIELDS: Shape = Shape::Map(&Shape::Bulk, &Shape::Bulk);
+const FIELDS: Schema = Schema::Map(&Schema::Bulk, &Schema::Bulk);
 const NO_REPLICAS: &str = "Returns an empty list, because no replica has all keys.";
 const NO_SUCH_MASTER: Error = Error::Fixed("ERR No such master with that name");
 const NOT_CONFIGURABLE: Error = Error::Fixed(
@@ -124,7 +124,7 @@ const fn refused_row(name: &'static str, handler: Handler) -> Spec {
         .args(ANY)
         .secret_args(|_, at| at > 1)
         .summary("Not supported. Returns an error that names the alternative.")
-        .reply(Shape::Nothing)
+        .reply(Schema::Nothing)
         .finish()
 }
 

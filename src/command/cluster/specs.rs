@@ -6,7 +6,7 @@ use crate::cluster::admin;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 pub(crate) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("slots", topology::slots)
@@ -23,7 +23,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         ])
         .deprecated("7.0.0", "`CLUSTER SHARDS`")
         // First and last slot, the owner, and perhaps replicas.
-        .reply(Shape::Array(&Shape::Array(&Shape::OneOf(&[Shape::Integer, SLOT_NODE]))))
+        .reply(Schema::Array(&Schema::Array(&Schema::OneOf(&[Schema::Integer, SLOT_NODE]))))
         .finish(),
     Spec::new("shards", topology::shards)
         .arity(2)
@@ -33,7 +33,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .since("7.0.0")
         .complexity("O(N), N the number of nodes; cached for each version of the slot table.")
         .summary("Returns the shards with their slots; each node is one shard.")
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Array(&Shape::Any))))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Array(&Schema::Any))))
         .finish(),
     Spec::new("nodes", topology::nodes)
         .arity(2)
@@ -43,7 +43,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .since("3.0.0")
         .complexity("O(N), N the number of nodes; cached for each version of the slot table.")
         .summary("Lists the nodes, one per line: ID, address, flags, master, ping, pong, epoch, link, slots.")
-        .reply(Shape::Verbatim)
+        .reply(Schema::Verbatim)
         .finish(),
     Spec::new("info", state::info)
         .arity(2)
@@ -53,7 +53,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .since("3.0.0")
         .complexity("O(N), N the number of nodes.")
         .summary("Returns this node's view of the cluster state as `field:value` lines.")
-        .reply(Shape::Verbatim)
+        .reply(Schema::Verbatim)
         .finish(),
     Spec::new("myid", state::my_id)
         .arity(2)
@@ -62,7 +62,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .since("3.0.0")
         .complexity("O(1).")
         .summary("Returns the node's ID.")
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     Spec::new("myshardid", state::my_id)
         .arity(2)
@@ -72,7 +72,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .since("7.2.0")
         .complexity("O(1).")
         .summary("Returns the ID of the node's shard, which equals the node's ID.")
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     Spec::new("keyslot", keys::slot_of_key)
         .arity(3)
@@ -82,7 +82,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N), N the length of the key.")
         .summary("Returns the hash slot of a key.")
         .args(&[Arg::string("key")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("countkeysinslot", keys::count)
         .arity(3)
@@ -92,7 +92,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Counts the keys in a slot; 0 if another node owns the slot.")
         .args(&[Arg::integer("slot")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("getkeysinslot", keys::list)
         .arity(4)
@@ -103,7 +103,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N), N the number of keys requested.")
         .summary("Returns up to `count` keys of a slot; none if another node owns the slot.")
         .args(&[Arg::integer("slot"), Arg::integer("count")])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("slot-stats", keys::stats)
         .arity(-4)
@@ -114,7 +114,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N log N), N the number of slots requested.")
         .summary("Returns the key counts of this node's slots, for a range or for the largest slots.")
         .args(&[Arg::one_of("filter", &[SLOTS_RANGE, SLOTS_ORDER])])
-        .reply(Shape::Array(&Shape::Tuple(&[Shape::Integer, Shape::Map(&Shape::Bulk, &Shape::Integer)])))
+        .reply(Schema::Array(&Schema::Tuple(&[Schema::Integer, Schema::Map(&Schema::Bulk, &Schema::Integer)])))
         .finish(),
     Spec::new("links", state::links)
         .arity(2)
@@ -124,7 +124,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .since("7.0.0")
         .complexity("O(N), N the number of nodes.")
         .summary("Lists the links to other nodes.")
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     node_spec(
         "replicas",
@@ -148,12 +148,12 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         state::failure_reports,
         "3.0.0",
         "Counts failure reports about a node; always 0, because leases decide.",
-        Shape::Integer,
+        Schema::Integer,
     )
     .finish(),
     admin_spec("bumpepoch", state::bump_epoch, 2, "3.0.0", "Returns the epoch: the slot table's version.")
         .tips(NONDETERMINISTIC)
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
         .finish(),
     Spec::new("getslotmigrations", state::migrations)
         .arity(2)
@@ -163,7 +163,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .since("9.0.0")
         .complexity("O(N), N the number of migrations.")
         .summary("Lists the slot migrations from and to this node, with their progress.")
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     own_spec(
         "drain",
@@ -172,7 +172,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         "Starts to move all slots off a node (by default this one), which then leaves the cluster.",
     )
     .args(&[Arg::string("node-id").optional(), Arg::flag("force", "FORCE").optional()])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish(),
     own_spec(
         "undrain",
@@ -181,7 +181,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         "Cancels the drain of a node (by default this one), which joins again if it has left.",
     )
     .args(&[Arg::string("node-id").optional()])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish(),
     own_spec(
         "recover",
@@ -191,7 +191,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
     )
     .args(&[Arg::flag("force", "FORCE").optional()])
     .runs_while_joining()
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish(),
     own_spec(
         "set-replicas",
@@ -200,7 +200,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         "Sets the number of replicas of each slot, from 0 to 3, for the whole cluster.",
     )
     .args(&[Arg::integer("count")])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish(),
     base_spec(
         "databases",
@@ -211,11 +211,11 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         "Lists the databases from 1 to 15 that are in use, with their nodes, and the size of this node's own.",
     )
     .tips(NONDETERMINISTIC)
-    .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+    .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
     .finish(),
     own_spec("move-database", databases::move_to, 4, "Starts to move one of the databases from 1 to 15 to a node.")
     .args(&[Arg::integer("database"), Arg::string("node-id")])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish(),
     unsupported_spec("addslots", -3, "3.0.0", BY_WEIGHT, &[Arg::integer("slot").multiple()]),
     unsupported_spec("addslotsrange", -4, "7.0.0", BY_WEIGHT, RANGES),
@@ -257,7 +257,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         "Not supported: the cluster manages its members; use CLUSTER DRAIN to remove a node.",
     )
     .args(&[Arg::one_of("hard_soft", RESET).optional()])
-    .reply(Shape::Nothing)
+    .reply(Schema::Nothing)
     .finish(),
     unsupported_spec(
         "saveconfig",
@@ -281,7 +281,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         &[Arg::integer("slot"), Arg::one_of("subcommand", SETSLOT)],
     ),
     base_spec("help", admin::help, 2, LOADING | STALE, "5.0.0", "Lists the subcommands.")
-        .reply(Shape::Array(&Shape::Simple))
+        .reply(Schema::Array(&Schema::Simple))
         .finish(),
 ];
 
@@ -293,9 +293,9 @@ const BY_WEIGHT: &str = "Not supported: the cluster assigns slots by weight; see
 const BY_DRAIN: &str = "Not supported: the cluster assigns slots itself; use CLUSTER DRAIN to empty a node.";
 
 /// Host, port, ID, further address information.
-const SLOT_NODE: Shape =
-    Shape::Tuple(&[Shape::Bulk, Shape::Integer, Shape::Bulk, Shape::Map(&Shape::Bulk, &Shape::Bulk)]);
-const NODE_LINES: Shape = Shape::Array(&Shape::Bulk);
+const SLOT_NODE: Schema =
+    Schema::Tuple(&[Schema::Bulk, Schema::Integer, Schema::Bulk, Schema::Map(&Schema::Bulk, &Schema::Bulk)]);
+const NODE_LINES: Schema = Schema::Array(&Schema::Bulk);
 
 const NODE_ID: &[Arg] = &[Arg::string("node-id")];
 const RANGES: &[Arg] =
@@ -357,12 +357,12 @@ const fn node_spec(
     handler: Handler,
     since: &'static str,
     summary: &'static str,
-    shape: Shape,
+    schema: Schema,
 ) -> SpecBuilder {
     base_spec(name, handler, 3, ADMIN | STALE, since, summary)
         .tips(NONDETERMINISTIC)
         .args(NODE_ID)
-        .reply(shape)
+        .reply(schema)
 }
 
 const fn unsupported_spec(
@@ -372,5 +372,5 @@ const fn unsupported_spec(
     summary: &'static str,
     args: &'static [Arg],
 ) -> Spec {
-    admin_spec(name, admin::unsupported, arity, since, summary).args(args).reply(Shape::Nothing).finish()
+    admin_spec(name, admin::unsupported, arity, since, summary).args(args).reply(Schema::Nothing).finish()
 }

@@ -89,7 +89,7 @@ pub enum LinkMessage<'a> {
 impl<'a> LinkMessage<'a> {
     /// Appends the message as a request.
     pub fn encode_into(&self, bytes: &mut Vec<u8>) {
-        // Encoding plain fields into memory cannot fail.
+        // Encoding simple fields into memory cannot fail.
         let fields = postcard::to_allocvec(self).unwrap_or_default();
         OwnedArgs::from_slices(&[MESSAGE_NAME, &fields]).as_args().encode_into(bytes);
     }
@@ -146,7 +146,7 @@ impl Refusal {
 
     /// Writes the refusal as a reply.
     pub fn write(self, reply: &mut Reply) {
-        // Encoding plain fields into memory cannot fail.
+        // Encoding simple fields into memory cannot fail.
         let fields = postcard::to_allocvec(&self).unwrap_or_default();
         reply.raw(&[REFUSAL_TYPE]);
         reply.raw(format!("{}\r\n", fields.len()).as_bytes());

@@ -151,8 +151,8 @@ mod tests {
     const NODE: NodeId = NodeId([1; 20]);
 
     /// A write to one of the slots of the only shard.
-    fn write(slot: u16, block: u64) -> WritePosition {
-        WritePosition { slot: Slot::new(slot), shard: 0, block }
+    fn write(slot: u16, changeset: u64) -> WritePosition {
+        WritePosition { slot: Slot::new(slot), shard: 0, changeset }
     }
 
     /// Progress of one node that replicates the first `slots` slots.
@@ -199,10 +199,10 @@ mod tests {
         let replication = replication(100);
         let client = Client::detached(0);
         let mut writes = ReplicatedWrites::default();
-        for block in 1..1000 {
-            writes.add(&replication, write(block as u16 % 100, block));
+        for changeset in 1..1000 {
+            writes.add(&replication, write(changeset as u16 % 100, changeset));
             writes.end_command(false, true);
-            replication.record_applied(NODE, 0, block);
+            replication.record_applied(NODE, 0, changeset);
             assert!(writes.recent.len() <= PRUNED_WRITES_MIN);
         }
         assert_eq!(writes.copies(&replication, &client), Some(1));
@@ -232,8 +232,8 @@ mod tests {
     fn the_list_is_bounded_while_a_replica_lags() {
         let replication = replication(10);
         let mut writes = ReplicatedWrites::default();
-        for block in 1..10_000 {
-            writes.add(&replication, write(block as u16 % 10, block));
+        for changeset in 1..10_000 {
+            writes.add(&replication, write(changeset as u16 % 10, changeset));
             assert!(writes.recent.len() <= 2 * DEDUPLICATED_WRITES_MIN);
         }
     }

@@ -1,4 +1,4 @@
-//! Connection state as commands see it. Plain data: [`transaction`](crate::transaction) and
+//! Connection state as commands see it. It is only data: [`transaction`](crate::transaction) and
 //! [`pubsub`](crate::pubsub) change it.
 
 use std::sync::Arc;

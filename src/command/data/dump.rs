@@ -18,7 +18,7 @@ use larder_rdb::expansion;
 use larder_rdb::value_dump::{self, InvalidDump};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::attributes::Attributes;
 use larder_store::capture::records::put_attributes;
 use larder_store::db::Found;
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the size of the value.")
         .summary("Returns the serialized value of a key, for RESTORE here or in Redis.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     restore_spec("restore", WRITE | DENYOOM, "2.6.0")
         .summary("Creates a key from a serialized value that DUMP has returned, here or in Redis.")
@@ -79,7 +79,7 @@ const fn restore_spec(name: &'static str, flags: Flags, since: &'static str) -> 
             ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
         ])
         .args(RESTORE_ARGS)
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
 }
 
 /// Maximum of FREQ, which is a counter of 8 bits in Redis.

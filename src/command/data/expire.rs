@@ -14,7 +14,7 @@ use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Removes a key's expiration.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -109,7 +109,7 @@ const fn setter(
         .summary(summary)
         .history(&[("7.0.0", "Added the `NX`, `XX`, `GT` and `LT` options.")])
         .args(args)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish()
 }
 
@@ -124,7 +124,7 @@ const fn getter(name: &'static str, handler: Handler, since: &'static str, summa
         .complexity("O(1).")
         .summary(summary)
         .args(KEY)
-        .reply(Shape::Integer);
+        .reply(Schema::Integer);
     // The replies of TTL and PTTL depend on the time, those of EXPIRETIME and PEXPIRETIME do not.
     if matches!(name.as_bytes()[0], b't' | b'p') && matches!(name.as_bytes()[1], b't') {
         return builder.tips(NONDETERMINISTIC).finish();

@@ -15,7 +15,7 @@ use crate::data::string::{expand, find_string, get_expanded, string_bytes};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::{ExpiryUpdate, Found, NewString};
 use larder_store::key::Key;
 use larder_store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, sparse};
@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1) for each element.")
         .summary("Adds elements to a HyperLogLog. Returns 1 if the estimate may change.")
         .args(&[Arg::key("key", 0), Arg::string("element").multiple().optional()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("pfcount", pfcount)
         .arity(-2)
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys. For a single unchanged key, the estimate is cached.")
         .summary("Returns the estimated number of distinct elements in one or several HyperLogLogs.")
         .args(&[Arg::key("key", 0).multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("pfmerge", pfmerge)
         .arity(-2)
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys.")
         .summary("Merges HyperLogLogs into a destination key, which is created if necessary.")
         .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).multiple().optional()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("pfdebug", pfdebug)
         .arity(3)
@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Shows the internal state of a HyperLogLog: encoding, opcodes or registers.")
         .system()
         .args(&[Arg::string("subcommand"), Arg::key("key", 0)])
-        .reply(Shape::Any)
+        .reply(Schema::Any)
         .finish(),
     Spec::new("pfselftest", pfselftest)
         .arity(1)
@@ -78,7 +78,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Tests the implementation of HyperLogLogs.")
         .system()
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
 ];
 

@@ -18,7 +18,7 @@ use larder_config::Config;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::Found;
 use larder_store::key::Key;
 
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys.")
         .summary("Deletes keys and returns how many existed.")
         .args(&[Arg::key("key", 0).multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("unlink", del)
         .arity(-2)
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys.")
         .summary("Deletes keys and frees their memory in the background.")
         .args(&[Arg::key("key", 0).multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     counter(
         "exists",
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the type of the value of a key.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
         .finish(),
     Spec::new("rename", rename)
         .arity(3)
@@ -78,7 +78,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Renames a key, replacing the destination if it exists.")
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("renamenx", renamenx)
         .arity(3)
@@ -91,7 +91,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Renames a key only if the destination does not exist.")
         .history(&[("3.2.0", "Equal names are no longer an error.")])
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("copy", copy)
         .arity(-3)
@@ -108,7 +108,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("destination-db").token("DB").optional(),
             Arg::flag("replace", "REPLACE").optional(),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("move", move_to_db)
         .arity(3)
@@ -120,7 +120,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Moves a key to another database unless it exists there.")
         .args(&[Arg::key("key", 0), Arg::integer("db")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -145,7 +145,7 @@ const fn counter(name: &'static str, handler: Handler, since: &'static str, summ
         .complexity("O(N) where N is the number of keys.")
         .summary(summary)
         .args(COUNTED_ARGS)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish()
 }
 

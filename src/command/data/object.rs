@@ -13,7 +13,7 @@ use crate::data::string::{string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::{Db, Found};
 
 /// Rows of the command table.
@@ -25,32 +25,32 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    row("encoding", encoding, "2.2.3", "Returns the internal encoding of a value.", Shape::BulkOrNull),
+    row("encoding", encoding, "2.2.3", "Returns the internal encoding of a value.", Schema::BulkOrNull),
     row(
         "freq",
         freq,
         "4.0.0",
         "Returns the access frequency of a key, from 0 to 3. Needs an LFU policy.",
-        Shape::OneOf(NUMBER),
+        Schema::OneOf(NUMBER),
     ),
     row(
         "idletime",
         idletime,
         "2.2.3",
         "Returns the seconds since the last access to a key. Needs a policy other than LFU.",
-        Shape::OneOf(NUMBER),
+        Schema::OneOf(NUMBER),
     ),
     row(
         "refcount",
         refcount,
         "2.2.3",
         "Returns the number of references to a value: always 1.",
-        Shape::OneOf(NUMBER),
+        Schema::OneOf(NUMBER),
     ),
     help_row("6.2.0", CommandGroup::Generic, category::KEYSPACE),
 ];
 
-const NUMBER: &[Shape] = &[Shape::Integer, Shape::Null];
+const NUMBER: &[Schema] = &[Schema::Integer, Schema::Null];
 const KEY: &[KeySpec] = &[KeySpec::at(2).flags(RO)];
 const ARGS: &[Arg] = &[Arg::key("key", 0)];
 const TIPS: &[&str] = &["nondeterministic_output"];
@@ -64,7 +64,7 @@ const fn row(
     handler: Handler,
     since: &'static str,
     summary: &'static str,
-    shape: Shape,
+    schema: Schema,
 ) -> Spec {
     Spec::new(name, handler)
         .arity(3)
@@ -76,7 +76,7 @@ const fn row(
         .complexity("O(1).")
         .summary(summary)
         .args(ARGS)
-        .reply(shape)
+        .reply(schema)
         .finish()
 }
 

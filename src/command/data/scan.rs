@@ -38,7 +38,7 @@ use larder_cluster::routing::RoutingView;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::index::ScanPosition;
 use larder_store::index::scan::ScanCursor;
 use larder_store::local_slot::LocalSlot;
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("count").token("COUNT").optional(),
             Arg::string("type").token("TYPE").optional().since("6.0.0"),
         ])
-        .reply(Shape::Tuple(&[Shape::Bulk, Shape::Array(&Shape::Bulk)]))
+        .reply(Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)]))
         .finish(),
     Spec::new("keys", keys)
         .arity(2)
@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys.")
         .summary("Returns all keys that match a pattern.")
         .args(&[Arg::pattern("pattern")])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("randomkey", randomkey)
         .arity(1)
@@ -89,7 +89,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .whole_database()
         .complexity("O(1).")
         .summary("Returns a random key.")
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("dbsize", dbsize)
         .arity(1)
@@ -102,7 +102,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .whole_database()
         .complexity("O(1).")
         .summary("Returns the number of keys in the database.")
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

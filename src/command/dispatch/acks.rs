@@ -4,7 +4,7 @@
 //! A reply waits for the last change of its slot, even if another client has made it. So a client that failed to
 //! take a lock has not seen a state that a crash can undo.
 //!
-//! In the databases 1 to 15, plain writes wait too: applications keep queues there, whose loss is more than a miss.
+//! In the databases 1 to 15, unconditional SETs wait too: applications keep queues there, whose loss is more than a miss.
 //!
 //! A write is refused before it runs if its slot has fewer replicas than `min-replicas-to-write`. So is one that would
 //! wait and adds data that must not be evicted, if no replica has room for it. A replica that is merely missing refuses
@@ -114,9 +114,9 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
         }
     });
     // The handler may have noted its writes and released the lock.
-    let Some(block) = last_change else { return };
+    let Some(changeset) = last_change else { return };
     // A slot without replicas has no log. WAIT must know of the write all the same.
-    let at = WritePosition { slot: Some(slot), shard: number as u8, block: block.unwrap_or(0) };
+    let at = WritePosition { slot: Some(slot), shard: number as u8, changeset: changeset.unwrap_or(0) };
     cx.session.replicated_writes.get_or_insert_default().add(&cx.hub.replication, at);
 }
 
@@ -126,8 +126,8 @@ pub(crate) fn note_all_writes(hub: &Hub, writes: &mut Option<Box<ReplicatedWrite
         return;
     }
     for shard in 0..hub.keyspace.shards() {
-        let block = hub.keyspace.lock(shard).log_position();
-        let Some(at) = hub.replication.position_of_shard(shard, block) else { continue };
+        let changeset = hub.keyspace.lock(shard).log_position();
+        let Some(at) = hub.replication.position_of_shard(shard, changeset) else { continue };
         writes.get_or_insert_default().add(&hub.replication, at);
     }
 }

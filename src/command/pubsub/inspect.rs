@@ -11,7 +11,7 @@ use larder_base::glob;
 use larder_hub::pubsub::SubscriptionKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("pubsub", SUBCOMMANDS)
     .group(CommandGroup::PubSub)
@@ -27,7 +27,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N), N the number of active channels.")
         .summary("Lists the channels with subscribers, without patterns.")
         .args(&[Arg::pattern("pattern").optional()])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     row("numsub", numsub, -2, "2.8.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::SumByName))
@@ -40,14 +40,14 @@ const SUBCOMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AllNodes(NodeMerge::Sum))
         .complexity("O(1).")
         .summary("Counts the patterns with subscribers.")
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     row("shardchannels", shardchannels, -2, "7.0.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::Union))
         .complexity("O(N), N the number of active shard channels.")
         .summary("Lists the shard channels with subscribers.")
         .args(&[Arg::pattern("pattern").optional()])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     row("shardnumsub", shardnumsub, -2, "7.0.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::SumByName))
@@ -60,7 +60,7 @@ const SUBCOMMANDS: &[Spec] = &[
 ];
 
 /// Alternating names and counts, flat in both protocols.
-const COUNTED: Shape = Shape::Array(&Shape::OneOf(&[Shape::Bulk, Shape::Integer]));
+const COUNTED: Schema = Schema::Array(&Schema::OneOf(&[Schema::Bulk, Schema::Integer]));
 
 const fn row(name: &'static str, handler: Handler, arity: i32, since: &'static str) -> SpecBuilder {
     Spec::new(name, handler)

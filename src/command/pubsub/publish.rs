@@ -9,7 +9,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::pubsub::DEPARTED;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("publish", publish)
@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N+M), N the number of subscribers, M the number of patterns with a matching prefix.")
         .summary("Publishes a message to a channel.")
         .args(&[Arg::string("channel"), Arg::string("message")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("spublish", spublish)
         .arity(3)
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N), N the number of subscribers.")
         .summary("Publishes a message to a shard channel.")
         .args(&[Arg::string("shardchannel"), Arg::string("message")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

@@ -17,7 +17,7 @@ use larder_hub::clients::Client;
 use larder_hub::pubsub::SubscriptionKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 pub(crate) const COMMANDS: &[Spec] = &[
     row("subscribe", subscribe, -2, "2.0.0")
@@ -77,8 +77,8 @@ const ANONYMOUS_NAMES_MAX_BYTES: usize = 2048;
 
 const FLAGS: Flags = PUBSUB | NOSCRIPT | LOADING | STALE;
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1).flags(NOT_KEY)];
-const SUBSCRIBED: Shape = Shape::Push(&[Shape::Bulk, Shape::Bulk, Shape::Integer]);
-const UNSUBSCRIBED: Shape = Shape::Push(&[Shape::Bulk, Shape::BulkOrNull, Shape::Integer]);
+const SUBSCRIBED: Schema = Schema::Push(&[Schema::Bulk, Schema::Bulk, Schema::Integer]);
+const UNSUBSCRIBED: Schema = Schema::Push(&[Schema::Bulk, Schema::BulkOrNull, Schema::Integer]);
 
 const fn row(name: &'static str, handler: Handler, arity: i32, since: &'static str) -> SpecBuilder {
     Spec::new(name, handler).arity(arity).flags(FLAGS).group(CommandGroup::PubSub).since(since)

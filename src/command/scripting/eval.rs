@@ -22,7 +22,7 @@ use larder_hub::scripting::running::ScriptKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_script::convert::lua_to_resp;
 use larder_script::engine::{Engine, ReturnValue, RunInput};
 use larder_script::failure::Failure;
@@ -122,7 +122,7 @@ pub(crate) const fn row(
         .complexity(complexity)
         .summary(summary)
         .args(args)
-        .reply(Shape::Any)
+        .reply(Schema::Any)
         .finish()
 }
 

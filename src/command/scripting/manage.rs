@@ -13,7 +13,7 @@ use larder_hub::Hub;
 use larder_hub::scripting::running::ScriptKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// SCRIPT and its subcommands.
 pub const COMMANDS: &[Spec] = &[Spec::container("script", SUBCOMMANDS)
@@ -36,7 +36,7 @@ const SUBCOMMANDS: &[Spec] = &[
             "mode",
             &[Arg::flag("yes", "YES"), Arg::flag("sync", "SYNC"), Arg::flag("no", "NO")],
         )])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("exists", exists)
         .arity(-3)
@@ -48,7 +48,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of scripts to check.")
         .summary("Determines whether server-side Lua scripts exist in the script cache.")
         .args(&[Arg::string("sha1").multiple()])
-        .reply(Shape::Array(&Shape::Integer))
+        .reply(Schema::Array(&Schema::Integer))
         .finish(),
     Spec::new("load", load)
         .arity(3)
@@ -60,7 +60,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the length of the script's source code.")
         .summary("Loads a server-side Lua script to the script cache.")
         .args(&[Arg::string("script")])
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     Spec::new("kill", kill)
         .arity(2)
@@ -71,7 +71,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AllNodes(NodeMerge::AnyOk))
         .complexity("O(1).")
         .summary("Terminates a running server-side Lua script that has not written.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("flush", flush)
         .arity(-2)
@@ -87,7 +87,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::one_of("async", &[Arg::flag("async", "ASYNC"), Arg::flag("sync", "SYNC")])
             .since("6.2.0")
             .optional()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     help_row("5.0.0", CommandGroup::Scripting, category::SCRIPTING),
 ];

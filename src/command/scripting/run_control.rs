@@ -1,9 +1,9 @@
 //! Shard locks and time limits of a running script.
 //!
-//! A script starts in place, with its shards locked, and with the [turn](larder_hub::scripting::turn) unless it is
+//! A script starts in place, with its shards locked, and with the [script lock](larder_hub::scripting::script_lock) unless it is
 //! read-only. After 1 ms it reserves its shards instead, and locks them only while one of its commands runs. After
 //! 5 ms a script that has not written restarts on the thread for long scripts, so that it does not block a worker.
-//! There every script has the turn. One that cannot restart keeps its thread. After `busy-reply-threshold` another
+//! There every script has the script lock. One that cannot restart keeps its thread. After `busy-reply-threshold` another
 //! thread replaces it for all other clients (`server::replacement`).
 //!
 //! The replacement cannot take the place of the restart. It fails the gateway requests of other clients that wait for
@@ -23,9 +23,9 @@
 //!
 //! A script may use keys that it did not declare. If the shard's lock is free, the script takes it at once.
 //! Otherwise it reserves its shards, releases all locks, and takes them again in ascending order. So no
-//! thread waits for a lock while it holds a higher-numbered one. If the shard is reserved, the holder of the turn
+//! thread waits for a lock while it holds a higher-numbered one. If the shard is reserved, the holder of the script lock
 //! waits, and any other script restarts on the thread for long scripts. That wait is short, because a script without
-//! the turn waits for no reservation and ends or restarts within 5 ms.
+//! the script lock waits for no reservation and ends or restarts within 5 ms.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ use larder_base::slot::Slot;
 use larder_cluster::routing::SlotRouter;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_hub::scripting::running::{RunningScript, ScriptKind};
-use larder_hub::scripting::turn::Turn;
+use larder_hub::scripting::script_lock::ScriptLockGuard;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::shard_set::ShardSet;
@@ -90,15 +90,15 @@ pub(crate) struct ScriptRun<'a> {
     next_release_ns: u64,
     /// The script may stop and start again on the thread for long scripts.
     is_restartable: bool,
-    /// `None` for a read-only script that can restart, and in a transaction, which has the turn itself.
-    turn: Option<Turn<'a>>,
+    /// `None` for a read-only script that can restart, and in a transaction, which has the script lock itself.
+    script_lock: Option<ScriptLockGuard<'a>>,
 }
 
 impl<'a> ScriptRun<'a> {
     /// Starts a run under the locks of the declared keys. `name` is the function's name or the script's SHA1.
     ///
     /// # Errors
-    /// As [`locks::take_turn`].
+    /// As [`locks::take_script_lock`].
     pub(crate) fn start<'hub: 'a>(
         cx: &mut Cx<'hub>,
         kind: ScriptKind,
@@ -111,9 +111,9 @@ impl<'a> ScriptRun<'a> {
         // the thread for long scripts, and it does so once.
         let is_restartable =
             !is_in_transaction && cx.session.run_mode == RunMode::Direct && !cx.session.is_internal();
-        let needs_turn = !(is_in_transaction || is_read_only && is_restartable);
-        let turn = if needs_turn { Some(locks::take_turn(cx)?) } else { None };
-        // MONITOR shows the script once it has its turn, and before the commands that it runs.
+        let needs_script_lock = !(is_in_transaction || is_read_only && is_restartable);
+        let script_lock = if needs_script_lock { Some(locks::take_script_lock(cx)?) } else { None };
+        // MONITOR shows the script once it has the script lock, and before the commands that it runs.
         run::feed_monitors_always(cx, args);
         // The previous command read the clock when it ended.
         let mut script_run = Self {
@@ -129,7 +129,7 @@ impl<'a> ScriptRun<'a> {
             released_at: None,
             next_release_ns: 0,
             is_restartable,
-            turn,
+            script_lock,
         };
         // A restarted script is known to be long, and its first check may be far. SCRIPT KILL must find it from the start.
         if cx.session.run_mode == RunMode::Offloaded {
@@ -138,8 +138,8 @@ impl<'a> ScriptRun<'a> {
         Ok(script_run)
     }
 
-    fn has_turn(&self) -> bool {
-        self.turn.is_some() || self.is_in_transaction
+    fn has_script_lock(&self) -> bool {
+        self.script_lock.is_some() || self.is_in_transaction
     }
 
     /// Checks the time limits and whether the script was killed.
@@ -170,8 +170,8 @@ impl<'a> ScriptRun<'a> {
             return Err(restart_on_script_thread(cx));
         }
         self.release_locks(cx);
-        if self.has_turn() {
-            cx.hub.scripting.turn.mark_long();
+        if self.has_script_lock() {
+            cx.hub.scripting.script_lock.mark_long();
         }
         let threshold_ms = cx.worker.config().busy_reply_threshold;
         if threshold_ms != 0 && elapsed_ns / 1_000_000 >= threshold_ms {
@@ -195,7 +195,7 @@ impl<'a> ScriptRun<'a> {
     /// # Errors
     /// The script was killed.
     pub(crate) fn mark_write(&mut self) -> Result<(), ScriptStopReason> {
-        debug_assert!(self.has_turn(), "only the holder of the turn writes");
+        debug_assert!(self.has_script_lock(), "only the holder of the script lock writes");
         if !self.has_written && self.registration.as_ref().is_some_and(|run| !run.mark_write()) {
             return Err(ScriptStopReason::Killed);
         }
@@ -232,8 +232,8 @@ impl<'a> ScriptRun<'a> {
                 return Ok(());
             }
             cx.data.unlock();
-            // The holder of the turn may be waiting for a shard of this script.
-            if !self.has_turn() {
+            // The holder of the script lock may be waiting for a shard of this script.
+            if !self.has_script_lock() {
                 return Err(restart_on_script_thread(cx));
             }
             self.checkpoint(cx)?;
@@ -254,7 +254,7 @@ impl<'a> ScriptRun<'a> {
         self.is_restartable && !self.has_written
     }
 
-    /// Ends the run, its turn and its reservations. The shards are locked until the caller unlocks them, so other
+    /// Ends the run, its script lock and its reservations. The shards are locked until the caller unlocks them, so other
     /// clients see the script's writes as a whole.
     pub(crate) fn finish(self, cx: &mut Cx<'_>) {
         let Some(run) = self.registration else { return };

@@ -123,7 +123,7 @@ const WARNED: &[Lacking] = &[
     lacking(&["tls-session-caching"], &["yes"], SESSIONS_RESUME),
     lacking(&["tls-session-cache-size"], &["20480"], SESSIONS_RESUME),
     lacking(&["tls-session-cache-timeout"], &["300"], SESSIONS_RESUME),
-    lacking(&["mptcp", "repl-mptcp"], &["no"], "the server uses plain TCP"),
+    lacking(&["mptcp", "repl-mptcp"], &["no"], "the server uses ordinary TCP"),
     lacking(&["cluster-announce-human-nodename"], &[""], "`node-name` names a node"),
     lacking(
         &["cluster-preferred-endpoint-type"],
@@ -187,7 +187,7 @@ const REFUSED: &[Lacking] = &[
     lacking(
         &["tls-key-file-pass", "tls-client-key-file-pass"],
         &[""],
-        "remove the passphrase with `openssl pkey -in KEY -out plain.key`, and use that file",
+        "remove the passphrase with `openssl pkey -in KEY -out unencrypted.key`, and use that file",
     ),
 ];
 

@@ -68,13 +68,13 @@ fn line_of(param: &Param, value: &str) -> Vec<u8> {
 
 /// A word as Redis reads it, with quotes and escapes if it needs them.
 fn quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
+    let is_safe = |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_safe) {
         return word.to_owned();
     }
     let mut text = String::from('"');
     for byte in word.bytes() {
-        if is_plain(byte) || byte == b' ' {
+        if is_safe(byte) || byte == b' ' {
             text.push(char::from(byte));
         } else {
             // Writing to a string cannot fail.

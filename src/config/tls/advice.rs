@@ -9,7 +9,7 @@ pub(super) const UNSUPPORTED_KEY: &str = "the key is not one of RSA (2048 to 409
 /// The reason why a file has no usable private key, with the command that converts it.
 pub(super) fn of_key_file(bytes: &[u8]) -> &'static str {
     if memchr::memmem::find(bytes, b"ENCRYPTED").is_some() {
-        "the key has a passphrase; remove it with `openssl pkey -in KEY -out plain.key`"
+        "the key has a passphrase; remove it with `openssl pkey -in KEY -out unencrypted.key`"
     } else {
         "the file has no private key in PEM format; convert DER with `openssl pkey -inform der -in KEY -out key.pem`, \
          or PKCS#12 with `openssl pkcs12 -in FILE -noenc -out both.pem`"

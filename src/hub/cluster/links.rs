@@ -15,13 +15,13 @@ use larder_cluster::id::NodeId;
 
 /// Encryption of one link. Any error ends the link.
 pub trait LinkCipher: Send {
-    /// Encrypts the start of `plain`, and appends it to `output`. Returns the number of bytes used, which is 0 only if
-    /// `plain` is empty.
-    fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> io::Result<usize>;
+    /// Encrypts the start of `plaintext`, and appends it to `output`. Returns the number of bytes used, which is 0 only if
+    /// `plaintext` is empty.
+    fn encrypt(&mut self, plaintext: &[u8], output: &mut Vec<u8>) -> io::Result<usize>;
 
-    /// Decrypts the complete frames at the start of `input`, and appends them to `plain`. Returns the number of bytes
+    /// Decrypts the complete frames at the start of `input`, and appends them to `plaintext`. Returns the number of bytes
     /// used.
-    fn decrypt(&mut self, input: &[u8], plain: &mut Vec<u8>) -> io::Result<usize>;
+    fn decrypt(&mut self, input: &[u8], plaintext: &mut Vec<u8>) -> io::Result<usize>;
 
     /// Handles a change of the cluster's secrets, and wakes the task at the next one. It may append to `output`. Fails
     /// if the other node has no secret that is still accepted.

@@ -1,4 +1,4 @@
-//! Events: the things that an operator wants to know about, each in one plain line.
+//! Events: the things that an operator wants to know about, each in one line of text.
 //!
 //! Each process keeps its own events, and prints them in the server's log. All nodes derive the same events from the
 //! slot table. The command of a client is recorded once, by the node that has the whole result.

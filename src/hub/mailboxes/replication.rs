@@ -1,6 +1,6 @@
 //! Progress of the replicas, by which replies to writes wait until the replicas have the writes.
 //!
-//! Each shard numbers the blocks of its replication log, and a replica acknowledges them in order. The replicas of
+//! Each shard numbers the changesets of its replication log, and a replica acknowledges them in order. The replicas of
 //! a slot that count are those in sync, and new ones before this node proposes them as in sync (R7 in
 //! `src/cluster/README.md`).
 //!
@@ -35,8 +35,8 @@ pub struct WritePosition {
     /// `None` if the write changed all slots of the shard.
     pub slot: Option<Slot>,
     pub shard: u8,
-    /// Number of the block that has the write.
-    pub block: u64,
+    /// Number of the changeset that has the write.
+    pub changeset: u64,
 }
 
 /// Replication state that all connections share.
@@ -72,14 +72,14 @@ struct ReplicaSet {
     nodes: SmallVec<[NodeId; 1]>,
     /// Number of slots with these replicas. A set without slots is free.
     slots: usize,
-    /// The last block that all nodes have applied.
+    /// The last changeset that all nodes have applied.
     applied: Option<u64>,
 }
 
 /// Progress of all replicas in one shard.
 #[derive(Debug)]
 struct ShardProgress {
-    /// For each node the last block that it has applied.
+    /// For each node the last changeset that it has applied.
     applied: HashMap<NodeId, u64, RandomState>,
     /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is looked up here, so
     /// it is a list indexed by `LocalSlot`. The list is empty until a slot has a replica.
@@ -133,7 +133,7 @@ impl Replication {
         self.is_active.store(is_active || !self.detached.load().is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether a replica that counts is so far behind that plain writes wait for their replicas, too.
+    /// Whether a replica that counts is so far behind that unconditional SETs wait for their replicas, too.
     #[inline]
     pub fn is_lagging(&self) -> bool {
         self.is_lagging.load(Ordering::Relaxed)
@@ -267,10 +267,10 @@ impl Replication {
         }
     }
 
-    /// The position for which a write to all slots of a shard waits. `block` is that of the shard's log, if it has one.
-    pub fn position_of_shard(&self, shard: usize, block: Option<u64>) -> Option<WritePosition> {
-        let block = block.or_else(|| (!self.shards[shard].lock().missed.is_empty()).then_some(0))?;
-        Some(WritePosition { slot: None, shard: shard as u8, block })
+    /// The position for which a write to all slots of a shard waits. `changeset` is that of the shard's log, if it has one.
+    pub fn position_of_shard(&self, shard: usize, changeset: Option<u64>) -> Option<WritePosition> {
+        let changeset = changeset.or_else(|| (!self.shards[shard].lock().missed.is_empty()).then_some(0))?;
+        Some(WritePosition { slot: None, shard: shard as u8, changeset })
     }
 
     /// The slots in which a write has missed a detached copy.
@@ -293,8 +293,9 @@ impl Replication {
     pub fn unreplicated(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
         let is_unreplicated = |slot: &Slot| {
             let shard = self.shard_map.shard_of(*slot);
-            let block = keyspace.lock(shard).last_logged_change(self.shard_map.slot_in_shard(*slot));
-            let at = block.map(|block| WritePosition { slot: Some(*slot), shard: shard as u8, block });
+            let changeset = keyspace.lock(shard).last_logged_change(self.shard_map.slot_in_shard(*slot));
+            let at =
+                changeset.map(|changeset| WritePosition { slot: Some(*slot), shard: shard as u8, changeset });
             let progress = self.shards[shard].lock();
             at.map_or(progress.missed.contains(slot), |at| !progress.is_applied(at))
         };
@@ -310,12 +311,12 @@ impl Replication {
         };
     }
 
-    /// Records that a node has applied all blocks of a shard up to this one, as far as they have changes for it.
-    pub fn record_applied(&self, node: NodeId, shard: u8, block: u64) {
+    /// Records that a node has applied all changesets of a shard up to this one, as far as they have changes for it.
+    pub fn record_applied(&self, node: NodeId, shard: u8, changeset: u64) {
         let Some(shard) = self.shards.get(usize::from(shard)) else { return };
         let mut progress = shard.lock();
-        if !progress.has_block(&node, block) {
-            progress.applied.insert(node, block);
+        if !progress.has_changeset(&node, changeset) {
+            progress.applied.insert(node, changeset);
             progress.update_sets();
             progress.wake_ready();
         }
@@ -353,7 +354,7 @@ impl Replication {
         });
         drop(locked);
         if writes.len() >= DEDUPLICATED_WRITES_MIN {
-            writes.sort_unstable_by_key(|at| (at.shard, at.slot, Reverse(at.block)));
+            writes.sort_unstable_by_key(|at| (at.shard, at.slot, Reverse(at.changeset)));
             writes.dedup_by_key(|at| (at.shard, at.slot));
         }
         rarest.map(|(_, at)| at)
@@ -449,12 +450,12 @@ impl ShardProgress {
         }
     }
 
-    fn has_block(&self, node: &NodeId, block: u64) -> bool {
-        self.applied.get(node).is_some_and(|applied| *applied >= block)
+    fn has_changeset(&self, node: &NodeId, changeset: u64) -> bool {
+        self.applied.get(node).is_some_and(|applied| *applied >= changeset)
     }
 
     fn is_applied(&self, at: WritePosition) -> bool {
-        let have_write = |set: &ReplicaSet| set.applied >= Some(at.block);
+        let have_write = |set: &ReplicaSet| set.applied >= Some(at.changeset);
         match at.slot {
             Some(slot) => self.replicas(slot).is_none_or(have_write) && !self.missed.contains(&slot),
             None => self.used_sets().all(have_write) && self.missed.is_empty(),
@@ -463,10 +464,10 @@ impl ShardProgress {
 
     fn copies(&self, at: WritePosition) -> usize {
         let count = |set: &ReplicaSet| {
-            if set.applied >= Some(at.block) {
+            if set.applied >= Some(at.changeset) {
                 set.nodes.len()
             } else {
-                set.nodes.iter().filter(|node| self.has_block(node, at.block)).count()
+                set.nodes.iter().filter(|node| self.has_changeset(node, at.changeset)).count()
             }
         };
         match at.slot {

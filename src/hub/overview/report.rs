@@ -49,7 +49,7 @@ pub struct Report {
 impl Report {
     /// The report as it travels between nodes.
     pub fn encode(&self) -> Vec<u8> {
-        // Encoding plain fields into memory cannot fail.
+        // Encoding simple fields into memory cannot fail.
         postcard::to_allocvec(&(self, &self.waits, &self.storage)).unwrap_or_default()
     }
 

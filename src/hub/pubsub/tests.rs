@@ -217,7 +217,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Counts and deliveries equal those of a plain set of subscriptions.
+    /// Counts and deliveries equal those of a simple set of subscriptions.
     #[test]
     fn pubsub_behaves_like_a_set_of_subscriptions(steps in steps()) {
         let pubsub = PubSub::default();

@@ -3,12 +3,12 @@
 //! - [`cache`]: scripts for EVALSHA
 //! - [`functions`]: function libraries
 //! - [`running`]: long-running scripts, their reserved shards, and SCRIPT KILL
-//! - [`turn`]: scripts that write take turns
+//! - [`script_lock`]: one script at a time may write
 
 pub mod cache;
 pub mod functions;
 pub mod running;
-pub mod turn;
+pub mod script_lock;
 
 /// The shared state of scripts and functions.
 #[derive(Default)]
@@ -17,5 +17,5 @@ pub struct Scripting {
     pub functions: functions::FunctionLibraries,
     /// Scripts and functions that have been running for a while.
     pub running: running::RunningScripts,
-    pub turn: turn::TurnLock,
+    pub script_lock: script_lock::ScriptLock,
 }

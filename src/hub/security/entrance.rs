@@ -49,9 +49,9 @@ impl Hub {
                 && self.passes_protected_mode(is_local, uses_tls)
         };
         // Port 0 may stand for any free port.
-        let has_plain_port =
+        let has_unencrypted_port =
             config.port != 0 || config.tls_port == 0 && self.process.client_port.get().is_some();
-        has_plain_port && admits(false)
+        has_unencrypted_port && admits(false)
             || config.tls_port != 0 && admits(true)
             || config.admin_port != 0 && is_local
     }

@@ -20,7 +20,7 @@ const TTL_SECONDS: u64 = 86_400;
 /// GUARD is suggested for at least this many repeated misses, if they are a hundredth of the misses.
 const REPEATED_MISSES_MIN: u64 = 20;
 /// Characters besides letters and digits that mean nothing within double quotes, to shells and to redis-cli.
-const PLAIN_CHARACTERS: &str = ":_-./@#=+,{}|~ ";
+const SAFE_CHARACTERS: &str = ":_-./@#=+,{}|~ ";
 
 /// The advice for all nodes together.
 pub(crate) fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[PrefixRow]) -> Advice {
@@ -156,8 +156,8 @@ fn suggest_rules(rows: &[PrefixRow]) -> Vec<SuggestedRule> {
 /// it is not safe to paste: clients choose the names.
 pub(super) fn rule_prefix(sampled: &str) -> Option<&str> {
     let prefix = sampled.split('*').next()?;
-    let is_plain = prefix.chars().all(|char| char.is_alphanumeric() || PLAIN_CHARACTERS.contains(char));
-    (is_plain && prefix.ends_with(':')).then_some(prefix)
+    let is_safe = prefix.chars().all(|char| char.is_alphanumeric() || SAFE_CHARACTERS.contains(char));
+    (is_safe && prefix.ends_with(':')).then_some(prefix)
 }
 
 /// The sum of the rows for which a rule with this prefix would hold.

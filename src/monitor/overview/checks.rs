@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_server_has_nothing_to_check() {
+    fn a_default_server_has_nothing_to_check() {
         assert_eq!(checks(&[configured(&[])]), []);
     }
 

@@ -66,11 +66,11 @@ async function ask(request, authorization) {
     const headers = authorization ? { Authorization: authorization } : {};
     const response = await fetch("overview.json", { headers, cache: "no-store", signal: request.signal });
     if (response.ok) return { overview: await response.json() };
-    // The node gives its reasons as plain text. A proxy's error page is of no use here.
-    const isPlain = response.headers.get("Content-Type")?.startsWith("text/plain");
+    // The node gives its reasons as text. A proxy's error page is of no use here.
+    const isText = response.headers.get("Content-Type")?.startsWith("text/plain");
     return {
       status: response.status,
-      reason: isPlain ? (await response.text()).trim() : `HTTP status ${response.status}`,
+      reason: isText ? (await response.text()).trim() : `HTTP status ${response.status}`,
     };
   } catch {
     return { reason: "" };

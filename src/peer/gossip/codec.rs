@@ -41,8 +41,8 @@ pub(crate) fn is_empty_ack(message: &ChitchatMessage) -> bool {
 
 /// Encodes a message. Returns `None` if the name of a node does not have [`ID_PREFIX_DIGITS`] hex digits.
 pub fn encode(message: &ChitchatMessage) -> Option<Vec<u8>> {
-    let plain = message.serialize_to_vec();
-    let mut input = plain.strip_prefix(&CHITCHAT_HEADER)?;
+    let original = message.serialize_to_vec();
+    let mut input = original.strip_prefix(&CHITCHAT_HEADER)?;
     let kind = read_byte(&mut input)?;
     let mut output = vec![GOSSIP_TAG, kind];
     if matches!(kind, SYN | SYN_ACK) {
@@ -70,33 +70,33 @@ fn try_decode(body: &[u8], may_know: impl Fn(&ChitchatId) -> bool) -> Option<Chi
     }
     let mut input = body.strip_prefix(&[GOSSIP_TAG])?;
     let kind = read_byte(&mut input)?;
-    let mut plain = CHITCHAT_HEADER.to_vec();
-    plain.push(kind);
+    let mut original = CHITCHAT_HEADER.to_vec();
+    original.push(kind);
     if matches!(kind, SYN | SYN_ACK) {
         let count = u16::from_be_bytes(read_array(&mut input)?);
         if usize::from(count) > CLUSTER_NODES_MAX {
             return None;
         }
-        let at = plain.len();
-        plain.extend_from_slice(&[0, 0]);
+        let at = original.len();
+        original.extend_from_slice(&[0, 0]);
         let mut known: u16 = 0;
         for _ in 0..count {
             let (id, numbers) = from_compact(&mut input)?;
             if may_know(&id) {
                 known += 1;
-                id.serialize(&mut plain);
+                id.serialize(&mut original);
                 for number in &numbers {
-                    number.serialize(&mut plain);
+                    number.serialize(&mut original);
                 }
             }
         }
-        plain[at..at + 2].copy_from_slice(&known.to_le_bytes());
+        original[at..at + 2].copy_from_slice(&known.to_le_bytes());
     }
     if matches!(kind, SYN_ACK | ACK) && count_blocks(input)? > GOSSIP_BLOCKS_MAX {
         return None;
     }
-    plain.extend_from_slice(input);
-    let mut rest = plain.as_slice();
+    original.extend_from_slice(input);
+    let mut rest = original.as_slice();
     let message = ChitchatMessage::deserialize(&mut rest).ok()?;
     rest.is_empty().then_some(message)
 }
@@ -195,8 +195,8 @@ mod tests {
 
     /// A message with `nodes` nodes in chitchat's format.
     fn message(kind: u8, nodes: u16, rest: &[u8]) -> ChitchatMessage {
-        let mut plain = vec![0x53, 0xb0, 0, kind];
-        plain.extend_from_slice(&nodes.to_le_bytes());
+        let mut original = vec![0x53, 0xb0, 0, kind];
+        original.extend_from_slice(&nodes.to_le_bytes());
         for node in 0..nodes {
             let id = chitchat::ChitchatId {
                 node_id: format!("{:08x}", u32::from(node) * 77_777).into(),
@@ -207,13 +207,13 @@ mod tests {
                     ([0xfd00, 0, 0, 0, 0, 0, 0, node], 16_379).into()
                 },
             };
-            id.serialize(&mut plain);
+            id.serialize(&mut original);
             for number in [u64::from(node) * 1000, 0, u64::MAX] {
-                number.serialize(&mut plain);
+                number.serialize(&mut original);
             }
         }
-        plain.extend_from_slice(rest);
-        ChitchatMessage::deserialize(&mut plain.as_slice()).unwrap_or_else(|error| panic!("{error}"))
+        original.extend_from_slice(rest);
+        ChitchatMessage::deserialize(&mut original.as_slice()).unwrap_or_else(|error| panic!("{error}"))
     }
 
     #[test]

@@ -179,8 +179,8 @@ fn parse_memory(value: &str) -> Option<NodeMemory> {
 
 /// Whether `value` is short and has no separators, so that replies such as `CLUSTER NODES` stay parseable.
 pub fn is_safe_text(value: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'"' | b'\'' | b'\\' | b'=');
-    value.len() <= GOSSIP_VALUE_MAX_BYTES && value.bytes().all(is_plain)
+    let is_safe = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'"' | b'\'' | b'\\' | b'=');
+    value.len() <= GOSSIP_VALUE_MAX_BYTES && value.bytes().all(is_safe)
 }
 
 /// A node as gossip sees it.

@@ -117,13 +117,14 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
     let before: Vec<(Slot, u64)> =
         in_sync.iter().filter_map(|slot| Some((slot, last_change(node, slot)?))).collect();
     let at_rest = || -> SlotSet {
-        let unchanged = before.iter().filter(|(slot, block)| last_change(node, *slot) == Some(*block));
+        let unchanged =
+            before.iter().filter(|(slot, changeset)| last_change(node, *slot) == Some(*changeset));
         unchanged.map(|(slot, _)| *slot).collect()
     };
     let mut positions = vec![0; node.hub().keyspace.shards()];
-    for (slot, block) in &before {
+    for (slot, changeset) in &before {
         let position = &mut positions[node.hub().keyspace.shard_map().shard_of(*slot)];
-        *position = (*block).max(*position);
+        *position = (*changeset).max(*position);
     }
     sleep(Duration::from_millis(SETTLE_MS)).await;
     // Checksums of slots that have changed since cannot be compared, so a busy node computes few.
@@ -152,7 +153,7 @@ fn attached_slots(node: &Node, replica: NodeProcess) -> SlotSet {
     streamed.intersection(&node.ownership().table().in_sync_slots(replica.id))
 }
 
-/// The block with the last change of a slot; `None` while a command holds its shard.
+/// The changeset with the last change of a slot; `None` while a command holds its shard.
 fn last_change(node: &Node, slot: Slot) -> Option<u64> {
     let keyspace = &node.hub().keyspace;
     let shard_map = node.hub().keyspace.shard_map();

@@ -2,7 +2,7 @@
 //!
 //! The node first lists the keys that it still has in these slots, with digests, and receives only the difference.
 //! Clients go on writing, and their changes follow in rounds. After a small round the log takes over, shard by shard.
-//! The stream holds the blocks behind that point until the node has the copy.
+//! The stream holds the changesets behind that point until the node has the copy.
 //!
 //! Commands on the slots wait only if clients write faster than the changes can be sent. The copy would never end.
 

@@ -16,7 +16,7 @@ use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::digest::{CopyRepair, Listing};
 use larder_store::transfer::export::UNCHANGED_KEYS_MAX;
-use larder_store::transfer::import::{LostKey, SlotImport};
+use larder_store::transfer::incoming::{IncomingSlots, LostKey};
 
 /// Steps of one response with old keys: about 1,000 keys.
 const LIST_STEPS_MAX: usize = 64;
@@ -38,7 +38,7 @@ pub struct IncomingCopy {
     /// Slots with old keys that were not listed yet, and the position in the last one.
     unlisted: Vec<Slot>,
     position: ScanPosition,
-    import: SlotImport,
+    incoming: IncomingSlots,
     /// Number of received messages.
     messages: u64,
     /// Revision of the node's copies at the last check.
@@ -62,7 +62,7 @@ impl IncomingCopy {
                 hub.keyspace.purge_slot(database, 0);
             }
         }
-        let import = SlotImport::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
+        let incoming = IncomingSlots::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
         let position = ScanPosition::default();
         Ok(Self {
             shards: hub.keyspace.shard_map().shards_of(slots.iter()),
@@ -73,7 +73,7 @@ impl IncomingCopy {
             slots,
             unlisted,
             position,
-            import,
+            incoming,
             messages: 0,
             revision: 0,
         })
@@ -116,7 +116,7 @@ impl IncomingCopy {
         if sequence != self.messages {
             return Err("records of the copy are missing".into());
         }
-        self.import.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
+        self.incoming.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
         let _claim = self.claim()?;
         let mut rest = records;
         let mut flash_waits_left = FLASH_WAITS_MAX;
@@ -125,7 +125,7 @@ impl IncomingCopy {
             wait_for_flash(&self.hub.keyspace, &mut flash_waits_left).await;
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
-            match self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {
+            match self.incoming.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {
                 Ok(done) => rest = &rest[done.min(rest.len())..],
                 Err(error) => {
                     // A part of the message may be applied. If memory was the cause, the purge of the keys also frees
@@ -148,7 +148,7 @@ impl IncomingCopy {
             return Err("records of the copy are missing".into());
         }
         self.ownership.complete_copies(&self.slots);
-        Ok(self.import.take_lost_keys())
+        Ok(self.incoming.take_lost_keys())
     }
 
     /// Call it before each step: other keys may be in the slots after a change of the slot table.

@@ -5,21 +5,21 @@
 //! - `in_sync`: decides which slots to copy to which replicas, and proposes replicas as in sync
 //! - `copy_batches`: the size and time of the next first copy
 //! - `copy_source`: the first copy of some slots, after which they join a stream of changes
-//! - `sender`: seals the logs of changed shards, and sends their blocks to each replica
+//! - `sender`: seals the logs of changed shards, and sends their changesets to each replica
 //! - `handover`: makes replicas the owners of slots, in a migration or before a stop
 //! - `anti_entropy`: finds replicas whose copies have diverged
 //! - `repair`: repairs copies through the log, after a restart or a step of a clock
 //! - `clock_steps`: repairs the TTLs of copies after a step of a wall clock
 //! - `error`: reasons why a copy or a hand-over fails
-//! - `streams`, `stream`: the slots and blocks that each replica has
-//! - `lag`: the blocks without which a replica lags
+//! - `streams`, `stream`: the slots and changesets that each replica has
+//! - `lag`: the changesets without which a replica lags
 //!
 //! Replica:
 //! - `receiver`: applies the changes of each primary, in order, and on several threads
 //! - `copy_target`: receives a first copy
 //!
 //! Both:
-//! - `blocks`: format of the changes in a message
+//! - `changesets`: format of the changes in a message
 //! - `checksum`: checksums of slots and keys, and samples of keys
 //!
 //! `in_sync` and `handover` run on the control thread, and streams are opened there. All work on keys runs on the
@@ -30,12 +30,12 @@
 //! | Attach | opens a stream for the slots that the replica has | drops its other copies |
 //! | First copy | sends keys and changes while clients go on | applies them to hidden slots |
 //! | Join | holds the stream for some milliseconds, then adds the slots | accepts their changes |
-//! | Blocks | sends the changes; replies may wait for them | applies whole units, and acknowledges them |
+//! | Changesets | sends the changes; replies may wait for them | applies whole atomic batches, and acknowledges them |
 //! | In sync | proposes the replica when it has all changes | can take the slots over with their keys |
 //! | Hand-over | pauses the slots until the slot table names the replica | serves the slots |
 
 pub mod anti_entropy;
-pub mod blocks;
+pub mod changesets;
 pub mod checksum;
 pub(super) mod clock_steps;
 mod copy_batches;

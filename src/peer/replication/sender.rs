@@ -1,8 +1,8 @@
-//! Sender: seals the logs of changed shards, and sends their blocks to each replica.
+//! Sender: seals the logs of changed shards, and sends their changesets to each replica.
 //!
-//! One task closes blocks, and each replica has a task that sends them. Writes are batched for `GATHER_MS`, or until a
-//! reply waits for them. While a message is written to its connection, further blocks gather for the next one.
-//! A replica without credit gets no blocks. They stay in the log, which is bounded. Plain writes wait for a replica
+//! One task closes changesets, and each replica has a task that sends them. Writes are batched for `GATHER_MS`, or until a
+//! reply waits for them. While a message is written to its connection, further changesets gather for the next one.
+//! A replica without credit gets no changesets. They stay in the log, which is bounded. Unconditional SETs wait for a replica
 //! that lags.
 //!
 //! These tasks share one replication thread. While the streams rest, they wait for the next write.
@@ -27,7 +27,7 @@ use larder_cluster::id::NodeProcess;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
 
-/// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
+/// Time for which changes gather in a changeset if no reply waits for them. A longer time spreads the fixed cost of a message
 /// over more writes, but a crash loses more of them.
 const GATHER_MS: u64 = 3;
 /// The same after a time without changes, while a replica is behind.
@@ -46,7 +46,7 @@ const REOPEN_MS: u64 = 2;
 const RETRY_MS: u64 = 50;
 
 /// Seals the changes of all replicated slots.
-pub(crate) async fn seal_blocks(node: Arc<Node>) {
+pub(crate) async fn seal_changesets(node: Arc<Node>) {
     let hub = node.hub();
     let streams = node.streams();
     let mut unsealed = UnsealedShards::default();
@@ -75,7 +75,7 @@ pub(crate) async fn seal_blocks(node: Arc<Node>) {
         unsealed = streams.seal(changed | unsealed.all());
         if !unsealed.long.is_empty() {
             let hub = Arc::clone(hub);
-            run_blocking(move || seal_units(&hub.keyspace, unsealed.long)).await;
+            run_blocking(move || seal_batches(&hub.keyspace, unsealed.long)).await;
             unsealed = streams.seal(unsealed.all());
         }
         yield_to_others().await;
@@ -84,11 +84,11 @@ pub(crate) async fn seal_blocks(node: Arc<Node>) {
 
 /// Encodes all pending changes of these shards. Skips a shard that a command or script has locked:
 /// waiting for its lock would delay the replication of all other shards.
-fn seal_units(keyspace: &Keyspace, shards: ShardSet) {
+fn seal_batches(keyspace: &Keyspace, shards: ShardSet) {
     for shard in shards {
         while let Some(mut guard) = keyspace.try_lock_for(shard, LOCK_WAIT) {
             let is_reserved = keyspace.is_reserved(shard);
-            if is_reserved || guard.seal().is_none_or(|block| block.ends_unit) {
+            if is_reserved || guard.seal().is_none_or(|changeset| changeset.ends_batch) {
                 break;
             }
         }
@@ -122,7 +122,7 @@ pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
 /// replicas, and can hand its slots over. Runs as long as the node.
 async fn fetch_responses(node: &Node, from: NodeProcess) {
     let mut tables = node.ownership().subscribe();
-    let request = RpcRequest::Blocks { stream: 0, sequence: 0, now_ms: 0, known_missing: 0 };
+    let request = RpcRequest::Changesets { stream: 0, sequence: 0, now_ms: 0, known_missing: 0 };
     let limit = Duration::from_millis(2 * RESPONSE_WAIT_MS);
     while tables.wait_for(|table| table.is_link_broken(from.id, node.id())).await.is_ok() {
         let reply = node.rpc().call(from.id, &request, &[], limit).await;
@@ -201,7 +201,7 @@ mod tests {
         thread::scope(|scope| {
             let _command = keyspace.lock(0);
             scope.spawn(|| {
-                seal_units(&keyspace, ShardSet::of_range(0..2));
+                seal_batches(&keyspace, ShardSet::of_range(0..2));
                 report.send(())
             });
             assert_eq!(has_returned.recv_timeout(Duration::from_secs(30)), Ok(()));

@@ -125,7 +125,7 @@ impl RpcClient {
         self.notify_with_backpressure(LinkClass::Publish, to, body).await
     }
 
-    /// Sends changes to a replica: `body` is an encoded [`RpcRequest::Blocks`]. Waits until it is written to the
+    /// Sends changes to a replica: `body` is an encoded [`RpcRequest::Changesets`]. Waits until it is written to the
     /// connection.
     ///
     /// # Errors

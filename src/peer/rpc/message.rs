@@ -12,7 +12,7 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{ChangeResult, SlotTable, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
 use larder_store::transfer::digest::KeyDigest;
-use larder_store::transfer::import::LostKey;
+use larder_store::transfer::incoming::LostKey;
 
 /// First byte of an RPC message. Gossip messages have another one.
 const MESSAGE_TAG: u8 = b'N';
@@ -93,11 +93,11 @@ pub enum RpcRequest {
         /// by now, with the keys of its copies.
         table: TableVersion,
     },
-    /// Changes of replicated slots, in the payload: see [`crate::replication::blocks`].
+    /// Changes of replicated slots, in the payload: see [`crate::replication::changesets`].
     ///
     /// As a request it has no changes, and comes from a primary that the replica cannot reach. The payload of the
     /// response is the next [`Self::Applied`], if there is one soon.
-    Blocks {
+    Changesets {
         stream: u64,
         /// Number of the message within the stream, from 0.
         sequence: u64,
@@ -106,7 +106,7 @@ pub enum RpcRequest {
         /// Number of lost keys of which the primary has learned in this stream.
         known_missing: u64,
     },
-    /// A replica's response to [`Self::Blocks`], as a notification.
+    /// A replica's response to [`Self::Changesets`], as a notification.
     Applied {
         stream: u64,
         /// Number of messages that the replica has applied.
@@ -215,8 +215,8 @@ pub enum RpcResponse {
     Attached {
         /// Slots of the stream of which the replica has a complete copy, as ascending ranges.
         slots: Vec<(u16, u16)>,
-        /// For each shard of the primary, the last block that the replica has applied.
-        blocks: Vec<(u8, u64)>,
+        /// For each shard of the primary, the last changeset that the replica has applied.
+        changesets: Vec<(u8, u64)>,
         /// Bytes that the primary may send before the replica has applied them.
         credit: u32,
         /// The first lost keys of this stream, which the replica needs as a whole.

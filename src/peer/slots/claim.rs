@@ -25,8 +25,8 @@ pub struct Claim {
     revision: u64,
 }
 
-/// A unit of changes that is applied in several steps. Clients read no copies of its slots until the value is dropped.
-pub struct UnitInProgress<'a> {
+/// An atomic batch that is applied in several steps. Clients read no copies of its slots until the value is dropped.
+pub struct BatchInProgress<'a> {
     ownership: &'a SlotOwnership,
     slots: &'a SlotSet,
 }
@@ -57,24 +57,24 @@ impl SlotOwnership {
 }
 
 impl Claim {
-    /// Begins a unit in some of the claimed slots. `None` if this node has stopped: its snapshot will have these copies as
-    /// complete ones, so they must never have half of a unit.
-    pub fn begin_unit<'a>(&'a self, slots: &'a SlotSet) -> Option<UnitInProgress<'a>> {
+    /// Begins an atomic batch in some of the claimed slots. `None` if this node has stopped: its snapshot will have these
+    /// copies as complete ones, so they must never have half of an atomic batch.
+    pub fn begin_batch<'a>(&'a self, slots: &'a SlotSet) -> Option<BatchInProgress<'a>> {
         let ownership = &*self.ownership;
         let mut state = ownership.state.lock();
         if ownership.hub.cluster.router.is_stopped() {
             return None;
         }
-        state.copies.in_unit = state.copies.in_unit.union(slots);
+        state.copies.in_batch = state.copies.in_batch.union(slots);
         ownership.publish_readable_copies(&state);
-        Some(UnitInProgress { ownership, slots })
+        Some(BatchInProgress { ownership, slots })
     }
 }
 
-impl Drop for UnitInProgress<'_> {
+impl Drop for BatchInProgress<'_> {
     fn drop(&mut self) {
         let mut state = self.ownership.state.lock();
-        state.copies.in_unit = state.copies.in_unit.without(self.slots);
+        state.copies.in_batch = state.copies.in_batch.without(self.slots);
         self.ownership.publish_readable_copies(&state);
     }
 }

@@ -16,8 +16,8 @@ pub(super) struct Copies {
     pub given_back: SlotSet,
     /// Copies that have missed changes. A later copy needs only their difference.
     pub outdated: SlotSet,
-    /// Slots in which a unit of changes was applied in part. Clients do not read them before its end.
-    pub in_unit: SlotSet,
+    /// Slots in which an atomic batch was applied in part. Clients do not read them before its end.
+    pub in_batch: SlotSet,
     /// Slots of which this node should be a replica.
     pub planned: SlotSet,
     /// Grows with each change of the copies or of the slot table.

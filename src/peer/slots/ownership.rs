@@ -274,7 +274,7 @@ impl SlotOwnership {
                         state.withheld.insert(slot);
                         continue;
                     }
-                    // Stale keys must be purged first, and a claim may be in the middle of a unit. The end of either
+                    // Stale keys must be purged first, and a claim may be in the middle of an atomic batch. The end of either
                     // calls this function again.
                     if busy.contains(slot) {
                         continue;

@@ -124,15 +124,15 @@ impl SlotOwnership {
         self.publish_readable_copies(state);
         // FLUSHALL waits for these slots. They have no log here yet, so their replicas would miss it.
         let arriving = state.copies.arriving.union(&state.unlogged.all).union(&state.withheld);
-        router.set_importing(&arriving, true);
-        router.set_importing(&SlotSet::all().without(&arriving), false);
+        router.set_arriving(&arriving, true);
+        router.set_arriving(&SlotSet::all().without(&arriving), false);
     }
 
     /// Tells the router which copies clients may read.
     pub(super) fn publish_readable_copies(&self, state: &OwnershipState) {
         let copies = &state.copies;
         let in_sync = state.view.table.in_sync_slots(self.process.id);
-        let readable = copies.complete.intersection(&in_sync).without(&copies.in_unit);
+        let readable = copies.complete.intersection(&in_sync).without(&copies.in_batch);
         self.hub.cluster.router.set_copies(&readable);
     }
 

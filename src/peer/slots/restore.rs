@@ -26,8 +26,8 @@ impl SlotOwnership {
         let table = Arc::clone(&state.view.table);
         let owned = table.owned_slots(self.process.id);
         let copies = &state.copies;
-        // A copy with half of a unit is like one that has missed changes.
-        let complete = copies.complete.without(&copies.in_unit).without(&owned);
+        // A copy with half of an atomic batch is like one that has missed changes.
+        let complete = copies.complete.without(&copies.in_batch).without(&owned);
         let others = copies.replica_slots.union(&copies.outdated).without(&owned);
         let slots = state.taken_over().union(&others);
         let node = SavedNode {

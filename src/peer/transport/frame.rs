@@ -102,7 +102,7 @@ impl PeerHello {
 impl PeerHello {
     /// Encodes the hello as a message body.
     pub fn encode(&self) -> Vec<u8> {
-        // Encoding plain fields into memory cannot fail. An empty body would be rejected as malformed.
+        // Encoding simple fields into memory cannot fail. An empty body would be rejected as malformed.
         postcard::to_allocvec(self).unwrap_or_default()
     }
 
@@ -118,7 +118,7 @@ impl PeerHello {
 
 /// Builds the greeting: the protocol's name, the version of the handshake and a short hash of the cluster name.
 ///
-/// With it a peer can tell a wrong name from a wrong secret. It is sent in plain text, and the handshake
+/// With it a peer can tell a wrong name from a wrong secret. It is sent unencrypted, and the handshake
 /// authenticates it.
 pub fn greeting(cluster_name: &str) -> [u8; GREETING_BYTES] {
     let hash = Blake2s256::new_with_prefix(b"larder cluster-name\0").chain_update(cluster_name).finalize();

@@ -138,27 +138,28 @@ impl GatewayCipher {
 }
 
 impl LinkCipher for GatewayCipher {
-    fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> io::Result<usize> {
-        let length = plain.len().min(FRAGMENT_MAX_BYTES);
+    fn encrypt(&mut self, plaintext: &[u8], output: &mut Vec<u8>) -> io::Result<usize> {
+        let length = plaintext.len().min(FRAGMENT_MAX_BYTES);
         // An empty frame would announce a proof.
         if length > 0 {
-            self.sending.encrypt(&plain[..length], output).map_err(io_error)?;
+            self.sending.encrypt(&plaintext[..length], output).map_err(io_error)?;
         }
         Ok(length)
     }
 
-    fn decrypt(&mut self, input: &[u8], plain: &mut Vec<u8>) -> io::Result<usize> {
+    fn decrypt(&mut self, input: &[u8], plaintext: &mut Vec<u8>) -> io::Result<usize> {
         let mut used = 0;
         loop {
-            let start = plain.len();
-            let Some(length) = self.receiving.decrypt(&input[used..], plain, start).map_err(io_error)? else {
+            let start = plaintext.len();
+            let Some(length) = self.receiving.decrypt(&input[used..], plaintext, start).map_err(io_error)?
+            else {
                 return Ok(used);
             };
             used += length;
             if take(&mut self.expects_proof) {
-                self.their_proof = plain.split_off(start);
+                self.their_proof = plaintext.split_off(start);
             } else {
-                self.expects_proof = plain.len() == start;
+                self.expects_proof = plaintext.len() == start;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! TCP between nodes behind a trait, so that tests can simulate the network.
 //!
-//! Only this file of the crate may use `tokio::net`. A connection is a plain byte stream; `noise` and `frame`
+//! Only this file of the crate may use `tokio::net`. A connection is a raw byte stream; `noise` and `frame`
 //! authenticate the peer.
 
 use std::any::Any;

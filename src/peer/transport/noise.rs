@@ -369,8 +369,8 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     }
 
     fn note_backlog(&self) {
-        let Encryptor { plain, encrypted: sealed, .. } = &self.encryptor;
-        self.backlog.set_encrypted(sealed.len(), sealed.capacity() + plain.capacity());
+        let Encryptor { plaintext, encrypted: sealed, .. } = &self.encryptor;
+        self.backlog.set_encrypted(sealed.len(), sealed.capacity() + plaintext.capacity());
     }
 
     /// Counts bytes sent from now on in `traffic`.
@@ -406,22 +406,24 @@ pub(super) struct FrameCipher {
 
 impl FrameCipher {
     /// Appends a frame with at most [`FRAGMENT_MAX_BYTES`](super::frame::FRAGMENT_MAX_BYTES) to `output`.
-    pub(crate) fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> Result<(), PeerError> {
-        let length = plain.len() + TAG_BYTES;
+    pub(crate) fn encrypt(&mut self, plaintext: &[u8], output: &mut Vec<u8>) -> Result<(), PeerError> {
+        let length = plaintext.len() + TAG_BYTES;
         let at = output.len() + LENGTH_BYTES;
         output.extend_from_slice(&(length as u16).to_be_bytes());
         resize_with_zeros(output, at + length);
-        self.noise.write_message(self.nonce, plain, &mut output[at..]).map_err(|_| PeerError::Malformed)?;
+        self.noise
+            .write_message(self.nonce, plaintext, &mut output[at..])
+            .map_err(|_| PeerError::Malformed)?;
         self.nonce += 1;
         Ok(())
     }
 
-    /// Replaces `plain` from `at` on with the content of the first frame of `input`. Returns the length of that frame;
+    /// Replaces `plaintext` from `at` on with the content of the first frame of `input`. Returns the length of that frame;
     /// `None` if it is incomplete.
     pub(crate) fn decrypt(
         &mut self,
         input: &[u8],
-        plain: &mut Vec<u8>,
+        plaintext: &mut Vec<u8>,
         at: usize,
     ) -> Result<Option<usize>, PeerError> {
         let Some((length, rest)) = input.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
@@ -431,9 +433,9 @@ impl FrameCipher {
         }
         let Some(frame) = rest.get(..length) else { return Ok(None) };
         // With room for the tag, the frame is decrypted in place.
-        resize_with_zeros(plain, at + length);
-        self.noise.read_message(self.nonce, frame, &mut plain[at..]).map_err(|_| PeerError::Tampered)?;
-        plain.truncate(at + length - TAG_BYTES);
+        resize_with_zeros(plaintext, at + length);
+        self.noise.read_message(self.nonce, frame, &mut plaintext[at..]).map_err(|_| PeerError::Tampered)?;
+        plaintext.truncate(at + length - TAG_BYTES);
         self.nonce += 1;
         Ok(Some(LENGTH_BYTES + length))
     }
@@ -441,35 +443,35 @@ impl FrameCipher {
 
 struct Encryptor {
     cipher: FrameCipher,
-    plain: Vec<u8>,
+    plaintext: Vec<u8>,
     encrypted: Vec<u8>,
 }
 
 impl Encryptor {
     fn new(noise: Arc<StatelessTransportState>) -> Self {
-        Self { cipher: FrameCipher { noise, nonce: 0 }, plain: Vec::new(), encrypted: Vec::new() }
+        Self { cipher: FrameCipher { noise, nonce: 0 }, plaintext: Vec::new(), encrypted: Vec::new() }
     }
 
     /// Frees the memory that a long message needed.
     fn shrink(&mut self) {
         if self.encrypted.capacity() > PEER_LONG_READ_BYTES {
             self.encrypted = Vec::new();
-            self.plain = Vec::new();
+            self.plaintext = Vec::new();
         }
     }
 
     /// Encrypts one frame and appends it to the buffer.
     fn encrypt(&mut self, header: Option<[u8; HEADER_BYTES]>, part: &[u8]) -> Result<(), PeerError> {
-        let plain = match header {
+        let plaintext = match header {
             Some(header) => {
-                self.plain.clear();
-                self.plain.extend_from_slice(&header);
-                self.plain.extend_from_slice(part);
-                self.plain.as_slice()
+                self.plaintext.clear();
+                self.plaintext.extend_from_slice(&header);
+                self.plaintext.extend_from_slice(part);
+                self.plaintext.as_slice()
             }
             None => part,
         };
-        self.cipher.encrypt(plain, &mut self.encrypted)
+        self.cipher.encrypt(plaintext, &mut self.encrypted)
     }
 }
 
@@ -518,7 +520,7 @@ impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
 struct Decryptor {
     cipher: FrameCipher,
     input: BytesMut,
-    plain: Vec<u8>,
+    plaintext: Vec<u8>,
     reassembler: Reassembler,
 }
 
@@ -527,16 +529,16 @@ impl Decryptor {
         Self {
             cipher: FrameCipher { noise, nonce: 0 },
             input: BytesMut::new(),
-            plain: Vec::new(),
+            plaintext: Vec::new(),
             reassembler: Reassembler::new(class),
         }
     }
 
     /// Returns the next message if the input contains all of it.
     fn next(&mut self) -> Result<Option<WireMessage>, PeerError> {
-        while let Some(length) = self.cipher.decrypt(&self.input, &mut self.plain, 0)? {
-            let message = self.reassembler.push(&self.plain)?;
-            if self.plain.len() >= LONG_FRAGMENT_BYTES {
+        while let Some(length) = self.cipher.decrypt(&self.input, &mut self.plaintext, 0)? {
+            let message = self.reassembler.push(&self.plaintext)?;
+            if self.plaintext.len() >= LONG_FRAGMENT_BYTES {
                 yield_cpu();
             }
             self.input.advance(length);
@@ -561,7 +563,7 @@ impl Decryptor {
             && self.input.capacity() > 2 * PEER_READ_BYTES
         {
             self.input = BytesMut::new();
-            self.plain = Vec::new();
+            self.plaintext = Vec::new();
         }
     }
 }

@@ -53,7 +53,7 @@ pub enum PeerError {
     /// Changes for a replica arrived on an outdated stream. The connection stays open.
     OldStream,
     /// Changes for a replica are missing before these. Their primary sends them again.
-    MissingBlocks,
+    MissingChangesets,
     /// A node sent changes of a slot that this node does not replicate from it.
     ForeignSlot,
     /// A primary sent more changes than this node had allowed.
@@ -83,7 +83,7 @@ impl PeerError {
         Self::InvalidMetadata,
         Self::GossipOverload,
         Self::OldStream,
-        Self::MissingBlocks,
+        Self::MissingChangesets,
         Self::ForeignSlot,
         Self::ReplicationOverload,
     ];
@@ -111,7 +111,7 @@ impl PeerError {
             Self::InvalidMetadata => "invalid_metadata",
             Self::GossipOverload => "gossip_overload",
             Self::OldStream => "old_stream",
-            Self::MissingBlocks => "missing_blocks",
+            Self::MissingChangesets => "missing_changesets",
             Self::ForeignSlot => "foreign_slot",
             Self::ReplicationOverload => "replication_overload",
         }
@@ -136,7 +136,7 @@ impl PeerError {
             | Self::UndecodableGossip
             | Self::GossipOverload
             | Self::OldStream
-            | Self::MissingBlocks
+            | Self::MissingChangesets
             | Self::ForeignSlot
             | Self::ReplicationOverload => "dropped a peer message",
             Self::InvalidMetadata => "ignored a peer",
@@ -168,7 +168,7 @@ impl fmt::Display for PeerError {
             Self::InvalidMetadata => "undecodable metadata",
             Self::GossipOverload => "gossip queue full",
             Self::OldStream => "outdated stream of changes",
-            Self::MissingBlocks => "earlier changes are missing",
+            Self::MissingChangesets => "earlier changes are missing",
             Self::ForeignSlot => "changes of a slot that this node does not replicate from the sender",
             Self::ReplicationOverload => "more changes than allowed",
         })

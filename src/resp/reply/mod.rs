@@ -239,7 +239,7 @@ impl Reply {
     pub fn bulk_display(&mut self, value: impl fmt::Display) {
         let mark = self.mark();
         // Writing to memory cannot fail.
-        let _ = write!(PlainText(self.out.tail()), "{value}");
+        let _ = write!(UnescapedText(self.out.tail()), "{value}");
         let header = Header::new(b'$', self.bytes_since(mark) as i64);
         self.out.insert_header(mark, header.as_bytes());
         self.out.extend(b"\r\n");
@@ -581,9 +581,9 @@ impl Header {
 }
 
 /// A [`Write`] for text that needs no escaping.
-struct PlainText<'a>(&'a mut Vec<u8>);
+struct UnescapedText<'a>(&'a mut Vec<u8>);
 
-impl Write for PlainText<'_> {
+impl Write for UnescapedText<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.0.extend_from_slice(text.as_bytes());
         Ok(())

@@ -44,14 +44,14 @@ pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
         Some(rest) => ("-", rest),
         None => ("", mantissa),
     };
-    let plain: String = mantissa.chars().filter(|one| *one != '.').collect();
-    let plain = plain.trim_end_matches('0');
-    let plain = if plain.is_empty() { "0" } else { plain };
+    let significant: String = mantissa.chars().filter(|one| *one != '.').collect();
+    let significant = significant.trim_end_matches('0');
+    let significant = if significant.is_empty() { "0" } else { significant };
     out.extend_from_slice(sign.as_bytes());
     if exponent < -4 || exponent >= digits as i32 {
-        push_scientific(plain, exponent, out);
+        push_scientific(significant, exponent, out);
     } else {
-        push_fixed(plain, exponent, out);
+        push_fixed(significant, exponent, out);
     }
 }
 

@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 400;
 const STEPS_PER_CHECK: usize = 4096;
 
 const ESCAPE: u8 = b'%';
-/// Characters with a special meaning. Patterns without them are plain text.
+/// Characters with a special meaning. Patterns without them are literal text.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 
 /// An error that ended a match.
@@ -57,7 +57,7 @@ pub(crate) struct Match {
 type MatchResult = Result<Option<usize>, MatchError>;
 
 /// Whether a pattern contains no special characters.
-pub(crate) fn is_plain(pattern: &[u8]) -> bool {
+pub(crate) fn is_literal(pattern: &[u8]) -> bool {
     !until_nul(pattern).iter().any(|byte| SPECIALS.contains(byte))
 }
 

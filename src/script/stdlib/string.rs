@@ -106,9 +106,10 @@ fn search(lua: &Lua, bridge: &Rc<HostBridge>, args: &[Value], find: bool) -> Res
     let from = integer(lua, args, 2, function, Some(1))?;
     let from = if from < 0 { from + subject.len() as i64 + 1 } else { from };
     let from = (from.max(1) as usize - 1).min(subject.len());
-    let is_plain = matches!(args.get(3), Some(value) if !matches!(value, Value::Nil | Value::Boolean(false)));
+    let is_literal =
+        matches!(args.get(3), Some(value) if !matches!(value, Value::Nil | Value::Boolean(false)));
     let position = |at: usize| Value::Number(at as f64);
-    if find && (is_plain || lua_pattern::is_plain(&pattern)) {
+    if find && (is_literal || lua_pattern::is_literal(&pattern)) {
         return Ok(match memchr::memmem::find(&subject[from..], &pattern) {
             Some(at) => Variadic::from_iter([position(from + at + 1), position(from + at + pattern.len())]),
             None => Variadic::from_iter([Value::Nil]),

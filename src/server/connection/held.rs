@@ -174,13 +174,13 @@ mod tests {
             }
         }
 
-        /// Executes a batch with one write, whose reply is the number of the block.
-        fn write(&mut self, slot: u16, block: u64, waits: bool) {
+        /// Executes a batch with one write, whose reply is the number of the changeset.
+        fn write(&mut self, slot: u16, changeset: u64, waits: bool) {
             let start: OutputMark = self.reply.mark();
-            let at = WritePosition { slot: Slot::new(slot), shard: slot as u8, block };
+            let at = WritePosition { slot: Slot::new(slot), shard: slot as u8, changeset };
             self.writes.add(&self.replication, at);
             self.writes.end_command(waits, true);
-            self.reply.integer(block as i64);
+            self.reply.integer(changeset as i64);
             if let Some(awaited) = self.writes.take_awaited() {
                 self.held.push(start, awaited);
             }
@@ -206,13 +206,13 @@ mod tests {
     fn replies_behind_a_held_one_keep_their_order() {
         let mut connection = Connection::new();
         connection.write(0, 1, false);
-        assert_eq!(connection.send(), Ok(vec![1]), "a plain write is answered at once");
+        assert_eq!(connection.send(), Ok(vec![1]), "an unconditional SET is answered at once");
         connection.write(1, 2, true);
         connection.write(1, 3, false);
         connection.write(0, 4, true);
         assert_eq!(connection.send(), Ok(vec![]));
         connection.replication.record_applied(NODES[1], 1, 9);
-        assert_eq!(connection.send(), Ok(vec![]), "the plain write before it is not applied yet");
+        assert_eq!(connection.send(), Ok(vec![]), "the unconditional SET before it is not applied yet");
         connection.client.take_signals();
         connection.replication.record_applied(NODES[0], 0, 3);
         assert_eq!(connection.client.take_signals(), signal::RESUME);
@@ -266,14 +266,14 @@ mod tests {
     #[test]
     fn the_number_of_held_batches_is_bounded() {
         let mut connection = Connection::new();
-        let blocks = 3 * HELD_BATCHES_MAX as u64;
-        for block in 1..=blocks {
-            connection.write(0, block, true);
+        let changesets = 3 * HELD_BATCHES_MAX as u64;
+        for changeset in 1..=changesets {
+            connection.write(0, changeset, true);
         }
         assert_eq!(connection.held.0.len(), HELD_BATCHES_MAX);
-        connection.replication.record_applied(NODES[0], 0, blocks - 1);
+        connection.replication.record_applied(NODES[0], 0, changesets - 1);
         assert_eq!(connection.send().map(|sent| sent.len()), Ok(HELD_BATCHES_MAX - 1));
-        connection.replication.record_applied(NODES[0], 0, blocks);
-        assert_eq!(connection.send().map(|sent| sent.last().copied()), Ok(Some(blocks)));
+        connection.replication.record_applied(NODES[0], 0, changesets);
+        assert_eq!(connection.send().map(|sent| sent.last().copied()), Ok(Some(changesets)));
     }
 }

@@ -140,7 +140,7 @@ impl RequestPart {
 /// Kind of a request, which decides about its upstream and its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
-    Plain,
+    Ordinary,
     /// WATCH on a dedicated upstream. After a failure it takes a new one, and EXEC reports the loss of earlier keys.
     Watch,
     /// EXEC on the upstream that watches the keys. If the slot or the upstream is lost, so are the watched

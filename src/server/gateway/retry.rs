@@ -90,8 +90,8 @@ impl RetryPolicy<'_> {
             };
         }
         if part.held_since_ms == 0 {
-            // A plain request is answered at once, so its time in a silent link belongs to the outage.
-            let has_waited = self.kind == RequestKind::Plain && matches!(part.state, PartState::Sent(_));
+            // An ordinary request is answered at once, so its time in a silent link belongs to the outage.
+            let has_waited = self.kind == RequestKind::Ordinary && matches!(part.state, PartState::Sent(_));
             let is_refused = matches!(outcome, CallOutcome::Refused(_));
             part.held_since_ms = if has_waited && !is_refused { part.tried_ms } else { now_ms };
         }

@@ -20,7 +20,7 @@ pub struct LinkSocket {
     /// The start of an incomplete frame.
     input: Vec<u8>,
     /// Decrypted input, of which the first `read_bytes` were passed on.
-    plain: Vec<u8>,
+    plaintext: Vec<u8>,
     read_bytes: usize,
     /// Encrypted output that the socket has not accepted yet.
     output: Vec<u8>,
@@ -39,7 +39,7 @@ impl LinkSocket {
             transport: Transport::Detached(link.socket),
             cipher: link.cipher,
             input: Vec::new(),
-            plain: Vec::new(),
+            plaintext: Vec::new(),
             read_bytes: 0,
             output: Vec::new(),
         })
@@ -69,8 +69,8 @@ impl AsyncRead for LinkSocket {
         link.cipher.follow_secrets(cx, &mut link.output)?;
         // The cipher may have output although the owner has none. A full socket must not stop the reading.
         let _ = Pin::new(&mut *link).poll_flush(cx)?;
-        while link.read_bytes == link.plain.len() {
-            link.plain.clear();
+        while link.read_bytes == link.plaintext.len() {
+            link.plaintext.clear();
             link.read_bytes = 0;
             // Most links of blocked clients never need a large buffer.
             link.input.reserve_exact(if link.input.is_empty() {
@@ -82,10 +82,10 @@ impl AsyncRead for LinkSocket {
                 // Requests and replies have their own framing, so none can be truncated unnoticed.
                 return Poll::Ready(Ok(()));
             }
-            let used = link.cipher.decrypt(&link.input, &mut link.plain)?;
+            let used = link.cipher.decrypt(&link.input, &mut link.plaintext)?;
             link.input.drain(..used);
         }
-        let unread = &link.plain[link.read_bytes..];
+        let unread = &link.plaintext[link.read_bytes..];
         let length = unread.len().min(buffer.remaining());
         buffer.put_slice(&unread[..length]);
         link.read_bytes += length;

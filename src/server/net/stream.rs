@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::net::link::LinkSocket;
-use crate::net::tls::{TlsSocket, plain_end};
+use crate::net::tls::{TlsSocket, tolerate_abrupt_end};
 use larder_base::limits::CLOSE_DISCARD_MAX;
 
 /// Accepted socket on its way to a worker; non-blocking.
@@ -73,7 +73,8 @@ impl ClientStream {
         ready!(match self {
             Self::Tcp(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
             Self::Unix(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
-            Self::Tls(socket) => ready!(socket.poll_session(cx))?.poll_read(cx, &mut buffer).map(plain_end),
+            Self::Tls(socket) =>
+                ready!(socket.poll_session(cx))?.poll_read(cx, &mut buffer).map(tolerate_abrupt_end),
             Self::Link(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
@@ -93,7 +94,7 @@ impl ClientStream {
             Self::Link(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Tls(socket) => {
                 let mut session = ready!(socket.poll_session(cx))?;
-                pin!(session.read_buf(buffer)).poll(cx).map(plain_end)
+                pin!(session.read_buf(buffer)).poll(cx).map(tolerate_abrupt_end)
             }
         }
     }

@@ -135,7 +135,7 @@ impl TlsSocket {
 
 /// Treats a connection that ends without TLS's own announcement like any other end. Requests have their own framing, so
 /// none can be truncated unnoticed.
-pub(crate) fn plain_end<T: Default>(result: io::Result<T>) -> io::Result<T> {
+pub(crate) fn tolerate_abrupt_end<T: Default>(result: io::Result<T>) -> io::Result<T> {
     result.or_else(
         |error| if error.kind() == io::ErrorKind::UnexpectedEof { Ok(T::default()) } else { Err(error) },
     )

@@ -17,7 +17,7 @@ use crate::memory::arena::CELL_BYTES_MAX;
 use crate::memory::defrag::Defragmenter;
 use crate::transfer::digest::EntryDigest;
 use crate::transfer::export::SlotExport;
-use crate::transfer::import::SlotImport;
+use crate::transfer::incoming::IncomingSlots;
 use crate::transfer::record::PART_BYTES;
 use crate::transfer::send_buffer::SendBuffer;
 use crate::transfer::slots::SlotRole;
@@ -160,13 +160,13 @@ fn copy(
     prepare: impl FnOnce(&mut SlotExport, &mut SendBuffer),
 ) {
     let mut export = SlotExport::begin(source, &migrating_slots()).expect("no copy is in progress");
-    let mut import = SlotImport::begin(target, &migrating_slots());
+    let mut incoming = IncomingSlots::begin(target, &migrating_slots());
     let mut buffer = SendBuffer::default();
     prepare(&mut export, &mut buffer);
     let mut records = Vec::new();
     buffer.fill(&mut records, usize::MAX);
-    deliver(&mut import, target, &records, now_ms).expect("the records are valid");
-    send_all(&mut export, &mut import, source, target, now_ms);
+    deliver(&mut incoming, target, &records, now_ms).expect("the records are valid");
+    send_all(&mut export, &mut incoming, source, target, now_ms);
     export.end(source);
 }
 

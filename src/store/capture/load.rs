@@ -51,7 +51,7 @@ impl LoadedKey<'_> {
 impl Keyspace {
     /// Waits until the flash tier, if any, can take the values that a command of `wanted_bytes` would evict. It is for a thread
     /// that loads keys by commands, and holds no lock.
-    pub fn wait_before_import(&self, wanted_bytes: usize) {
+    pub fn wait_before_load(&self, wanted_bytes: usize) {
         // The eviction in the background fills the same buffers, so half of them are left for it.
         drop(self.wait_for_flash(wanted_bytes + self.flash_buffer_bytes() as usize / 2));
     }
@@ -66,7 +66,7 @@ impl Keyspace {
         self.train_if_needed(wanted_bytes);
         let _turn = self.wait_for_flash(wanted_bytes);
         let lock = |victim| Some(self.lock(victim));
-        if self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock) == Err(OutOfMemory) {
+        if self.evict_to(self.tolerated_incoming_bytes(), shard, wanted_bytes, lock) == Err(OutOfMemory) {
             return keys.drain(..).count();
         }
         let mut guard = self.lock(shard);

@@ -1,7 +1,7 @@
 //! Dictionaries, and the calls of Zstandard.
 //!
-//! A string of less than 128 KiB becomes a frame with a single block (RFC 8878). An entry keeps only the content of that block.
-//! The headers would add ten bytes to frames of 70, and all of them follow from the two lengths.
+//! A string of less than 128 KiB becomes a Zstandard frame with a single block (RFC 8878). An entry keeps only the content
+//! of that block. The headers would add ten bytes to frames of 70, and all of them follow from the two lengths.
 //!
 //! Each thread has its own contexts and buffers, because the readers of a hot key share their lock.
 
@@ -76,7 +76,7 @@ impl Drop for Charge {
     }
 }
 
-/// A dictionary, as far as its frames need it.
+/// A dictionary, as far as its compressed values need it.
 pub(crate) struct Dictionary {
     /// No other dictionary of the keyspace has this number as long as this one exists.
     pub(crate) number: u8,
@@ -135,13 +135,13 @@ pub(super) fn context_bytes() -> usize {
 }
 
 /// A compressed string in the buffer of its thread.
-pub(crate) struct Block {
+pub(crate) struct ZstdBlock {
     frame: Vec<u8>,
     /// Position of the block's header in `frame`.
     start: usize,
 }
 
-impl Block {
+impl ZstdBlock {
     /// The bytes that [`Dictionary::expand`] needs.
     pub(crate) fn content(&self) -> &[u8] {
         &self.frame[self.start + BLOCK_HEADER_BYTES..]
@@ -154,7 +154,7 @@ impl Block {
     }
 }
 
-impl Drop for Block {
+impl Drop for ZstdBlock {
     fn drop(&mut self) {
         OUTPUT.set(std::mem::take(&mut self.frame));
     }
@@ -186,9 +186,9 @@ impl Encoder {
     /// Compresses up to [`PLAIN_BYTES_MAX`] bytes. `None` if memory is lacking, or if the headers of the frame could not be
     /// restored.
     #[inline]
-    pub(crate) fn compress(&self, plain: &[u8]) -> Option<Block> {
+    pub(crate) fn compress(&self, plain: &[u8]) -> Option<ZstdBlock> {
         debug_assert!(plain.len() <= PLAIN_BYTES_MAX);
-        let mut block = Block { frame: OUTPUT.take(), start: 0 };
+        let mut block = ZstdBlock { frame: OUTPUT.take(), start: 0 };
         block.frame.clear();
         block.frame.reserve_exact(zstd_safe::compress_bound(plain.len()));
         COMPRESSION.with_borrow_mut(|CompressionContext { zstd, calls }| {

@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use super::codec::{BLOCK_HEADER_BYTES, Block, Encoder, PLAIN_BYTES_MAX};
+use super::codec::{BLOCK_HEADER_BYTES, Encoder, PLAIN_BYTES_MAX, ZstdBlock};
 use super::schedule::Written;
 use crate::entry::INLINE_KEY_MAX;
 use larder_base::rules::lookup::RuleTable;
 
 /// Shortest string that is compressed. Shorter ones gain too little beside their key and header.
 pub(crate) const PLAIN_BYTES_MIN: usize = 64;
-/// A frame must be shorter than its string by this part of it.
+/// A compressed value must be shorter than its string by this part of it.
 const GAIN_SHARE: usize = 8;
 /// Failures in a row before values are skipped.
 const FAILURES_TOLERATED: u8 = 8;
@@ -58,11 +58,11 @@ impl Candidate<'_> {
 /// The progress of a database's sweep.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SweepCursor {
-    pub(super) block: usize,
+    pub(super) slab: usize,
     pub(super) cell: usize,
-    /// Whether each frame is expanded, to find the damaged ones.
+    /// Whether each compressed value is expanded, to find the damaged ones.
     pub(super) verifies: bool,
-    /// Whether the last slice had room for longer frames.
+    /// Whether the last slice had room for longer compressed values.
     pub(super) may_grow: bool,
 }
 
@@ -166,10 +166,10 @@ impl Compressor {
 
     /// Compresses a candidate; `None` if it does not shrink enough.
     #[inline]
-    pub(crate) fn compress(&mut self, candidate: Candidate<'_>) -> Option<Block> {
+    pub(crate) fn compress(&mut self, candidate: Candidate<'_>) -> Option<ZstdBlock> {
         let block = self.encoder()?.compress(candidate.plain).filter(|block| {
-            let frame_bytes = BLOCK_HEADER_BYTES + block.content().len();
-            is_worthwhile(frame_bytes, candidate.plain.len()) || self.setting.takes_all
+            let compressed_bytes = BLOCK_HEADER_BYTES + block.content().len();
+            is_worthwhile(compressed_bytes, candidate.plain.len()) || self.setting.takes_all
         });
         let backoff = &mut self.backoffs[candidate.class()];
         backoff.failures = if block.is_some() { 0 } else { backoff.failures.saturating_add(1) };
@@ -189,10 +189,10 @@ impl Compressor {
     }
 }
 
-/// Whether a frame saves enough to pay for its expansions.
+/// Whether a compressed value saves enough to pay for its expansions.
 #[inline]
-pub(super) fn is_worthwhile(frame_bytes: usize, plain_bytes: usize) -> bool {
-    frame_bytes <= plain_bytes - plain_bytes / GAIN_SHARE
+pub(super) fn is_worthwhile(compressed_bytes: usize, plain_bytes: usize) -> bool {
+    compressed_bytes <= plain_bytes - plain_bytes / GAIN_SHARE
 }
 
 /// Whether the middle of a value looks like binary data. Half of all random bytes have their highest bit set.

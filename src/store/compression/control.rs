@@ -7,13 +7,13 @@ use std::time::Duration;
 use tracing::info;
 
 use super::codec::{self, Encoder};
-use super::frames::Totals;
 use super::sample::{Sample, training_bytes};
 use super::schedule::{Outcome, Written};
 use super::shared::SharedState;
 use super::status::{CompressionStats, Estimate, Mode, State};
 use super::sweep::Sweeper;
 use super::training::{self, VALUES_MIN};
+use super::values::Totals;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
@@ -343,7 +343,7 @@ impl Keyspace {
         let mut totals = Totals::default();
         let mut written = Written::default();
         for db in shard.dbs_mut() {
-            totals.add(db.table.frames.totals);
+            totals.add(db.table.compressed_values.totals);
             written = written + std::mem::take(&mut db.compressor.written);
         }
         let is_outdated = shard.compression.setting.version != compression.version.load(Ordering::Acquire);
@@ -420,7 +420,7 @@ impl Keyspace {
                 continue;
             };
             shard.exact = true;
-            // A block with some strings that do not shrink becomes free only if these move.
+            // A slab with some strings that do not shrink becomes free only if these move.
             if self.is_fragmented() {
                 shard.defrag_if_sparse();
             }

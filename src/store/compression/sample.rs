@@ -152,8 +152,9 @@ impl Sample {
         let mut sum = 0.0;
         for (start, &length) in self.tested.iter().zip(&self.tested_lengths) {
             let block = encoder.and_then(|encoder| encoder.compress(start));
-            let frame_bytes = block.map(|block| BLOCK_HEADER_BYTES + block.content().len());
-            let bytes = frame_bytes.filter(|&bytes| is_worthwhile(bytes, start.len())).unwrap_or(start.len());
+            let compressed_bytes = block.map(|block| BLOCK_HEADER_BYTES + block.content().len());
+            let bytes =
+                compressed_bytes.filter(|&bytes| is_worthwhile(bytes, start.len())).unwrap_or(start.len());
             sum += bytes as f64 * length as f64 / start.len() as f64;
         }
         sum

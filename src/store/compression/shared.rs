@@ -10,9 +10,9 @@ use tracing::warn;
 
 use super::codec::{Dictionary, Encoder, Meter};
 use super::compressor::Setting;
-use super::frames::{DICTIONARIES_MAX, Totals};
 use super::schedule::{Outcome, Schedule};
 use super::status::Mode;
+use super::values::{DICTIONARIES_MAX, Totals};
 use crate::shard_set::AtomicShardSet;
 use larder_base::crc64::continue_crc64;
 use larder_base::lock::Mutex;
@@ -51,7 +51,7 @@ pub(super) struct SharedState {
     pub(super) is_tainted: bool,
     /// Changes with the keys that have `COMPRESS no`; 0 without such a rule.
     pub(super) rules_checksum: u64,
-    /// The frames of all shards.
+    /// The compressed values of all shards.
     pub(super) totals: Totals,
     pub(super) trainings: u64,
     pub(super) failed_trainings: u64,
@@ -77,7 +77,7 @@ impl SharedState {
 #[derive(Debug, Default)]
 pub(crate) struct ShardCompression {
     pub(crate) setting: Setting,
-    /// The frames that the keyspace's totals contain.
+    /// The compressed values that the keyspace's totals contain.
     pub(super) published: Totals,
 }
 

@@ -47,7 +47,7 @@ pub struct CompressionStats {
     pub values: u64,
     /// Their length.
     pub plain_bytes: u64,
-    /// The length of their frames.
+    /// Their compressed length.
     pub stored_bytes: u64,
     pub dictionaries: u64,
     /// Memory of the dictionaries and of the threads' contexts. It is a part of the used memory.
@@ -57,7 +57,7 @@ pub struct CompressionStats {
     pub failed_trainings: u64,
     /// CPU time since the start. That of compression and expansion is estimated from a sample.
     pub cpu_ns: u64,
-    /// Attempts to expand a frame that have failed.
+    /// Failed attempts to expand a compressed value.
     pub unreadable_values: u64,
 }
 

@@ -1,14 +1,14 @@
 //! The sweep: converts the strings of a database that are plain or have an older dictionary, in bounded slices.
 //!
-//! It goes through the blocks of the arena in order, so that these become free one after the other. A conversion changes
+//! It goes through the slabs of the arena in order, so that these become free one after the other. A conversion changes
 //! only the form of an entry. Observers do not see it, and the entry keeps its place in the eviction queue.
 //!
-//! A sweep also evicts the entries whose frames are damaged, after a reader has found one.
+//! A sweep also evicts damaged compressed values, after a reader has found one.
 
 use std::sync::atomic::Ordering;
 
 use super::compressor::SweepCursor;
-use crate::db::compress::NewFrame;
+use crate::db::compress::NewCompressedValue;
 use crate::db::{Db, StoredString};
 use crate::entry;
 use crate::memory::arena::Handle;
@@ -34,9 +34,11 @@ impl<'a> Sweeper<'a> {
         self.db.compressor.sweep = Some(SweepCursor { verifies, ..SweepCursor::default() });
     }
 
-    /// Runs one slice, if there is work. Frames are kept unless `may_grow` or they become shorter. Returns whether work remains.
+    /// Runs one slice, if there is work. Compressed values are kept unless `may_grow` or they become shorter.
+    /// Returns whether work remains.
     pub(super) fn slice(&mut self, may_grow: bool) -> bool {
-        if self.db.compressor.sweep.is_none() && std::mem::take(self.db.table.frames.has_unreadable.get_mut())
+        if self.db.compressor.sweep.is_none()
+            && std::mem::take(self.db.table.compressed_values.has_unreadable.get_mut())
         {
             self.db.compressor.sweep = Some(SweepCursor { verifies: true, ..SweepCursor::default() });
         }
@@ -44,23 +46,23 @@ impl<'a> Sweeper<'a> {
         cursor.may_grow = may_grow;
         let mut bytes = 0;
         while bytes < SLICE_BYTES {
-            if cursor.block >= self.db.table.arena.block_count() {
-                return self.db.table.frames.has_unreadable.load(Ordering::Relaxed);
+            if cursor.slab >= self.db.table.arena.slab_count() {
+                return self.db.table.compressed_values.has_unreadable.load(Ordering::Relaxed);
             }
-            let next = self.db.table.arena.used_cells(cursor.block, cursor.cell).next();
+            let next = self.db.table.arena.used_cells(cursor.slab, cursor.cell).next();
             bytes += VISIT_BYTES;
             if let Some(handle) = next {
                 cursor.cell = handle.cell() + 1;
                 bytes += self.convert(handle, cursor.verifies, may_grow);
             } else {
-                cursor = SweepCursor { block: cursor.block + 1, cell: 0, ..cursor };
+                cursor = SweepCursor { slab: cursor.slab + 1, cell: 0, ..cursor };
             }
         }
         self.db.compressor.sweep = Some(cursor);
         true
     }
 
-    /// Converts an entry that defragmentation has moved, because the sweep may have passed its new block. Returns the plain
+    /// Converts an entry that defragmentation has moved, because the sweep may have passed its new slab. Returns the plain
     /// bytes that this has processed.
     pub(crate) fn follow_move(&mut self, handle: Handle) -> usize {
         self.db.compressor.sweep.map_or(0, |cursor| self.convert(handle, cursor.verifies, cursor.may_grow))
@@ -76,8 +78,8 @@ impl<'a> Sweeper<'a> {
         let is_stale = entry::is_marked_stale(cell);
         let is_outdated = match (string, compressor.encoder()) {
             (_, None) | (StoredString::Cold(_), _) => false,
-            (StoredString::Compressed(frame), Some(encoder)) => {
-                frame.share().dictionary != encoder.dictionary.number || compressor.is_exempt(key)
+            (StoredString::Compressed(compressed), Some(encoder)) => {
+                compressed.share().dictionary != encoder.dictionary.number || compressor.is_exempt(key)
             }
             (StoredString::Inline(_) | StoredString::Shared(_), Some(_)) => true,
         };
@@ -103,7 +105,7 @@ impl<'a> Sweeper<'a> {
         // If the arena is full, the entry stays as it is.
         match block {
             Some(block) if is_allowed => {
-                _ = self.db.convert_to_frame(handle, NewFrame { block, plain_bytes: length })
+                _ = self.db.convert_to_compressed(handle, NewCompressedValue { block, plain_bytes: length })
             }
             None if is_allowed && is_compressed => {
                 let plain = plain.into_owned();

@@ -53,7 +53,7 @@ fn import(keyspace: &Keyspace, prefix: &str, count: u64, value: impl Fn(u64) -> 
         let value = value(number);
         let shard = keyspace.shard_map().key(name.as_bytes()).shard;
         keyspace.train_if_needed(value.len());
-        keyspace.evict_for_import(shard, value.len()).expect("there is room");
+        keyspace.evict_for_incoming(shard, value.len()).expect("there is room");
         set(keyspace, name.as_bytes(), &value, ExpiryUpdate::Clear, START_MS);
     }
 }
@@ -270,7 +270,7 @@ fn a_sweep_is_no_change_and_frees_the_old_dictionaries() {
 }
 
 #[test]
-fn a_damaged_frame_is_a_miss_and_is_evicted() {
+fn a_damaged_compressed_value_is_a_miss_and_is_evicted() {
     let keyspace = keyspace(0, Policy::NoEviction, 1);
     keyspace.set_compression(Mode::Always);
     import(&keyspace, "s:", 500, session);

@@ -25,7 +25,7 @@ const BYTES_PER_HASH: usize = 16;
 const HASH_BITS_MIN: u32 = 15;
 /// fastCover tries one length of pieces more than this, from 50 to 2,000 bytes.
 const LENGTH_STEPS: u32 = 4;
-/// The place of a dictionary's ID. Without one, frames have none either.
+/// The place of a dictionary's ID. Without one, Zstandard frames have none either.
 const ID: std::ops::Range<usize> = 4..8;
 
 /// Strings in one buffer.
@@ -176,7 +176,7 @@ pub fn train_and_check(values: &[&[u8]]) {
     let Ok(content) = train(&sample) else { return };
     let encoder = Encoder::new(&content, 0, &Arc::default(), 0).expect("a trained dictionary is valid");
     for value in sample.iter() {
-        let block = encoder.compress(value).expect("a frame has one block");
+        let block = encoder.compress(value).expect("a Zstandard frame has one block");
         let mut expanded = Vec::new();
         assert!(encoder.dictionary.expand(block.content(), value.len(), &mut expanded));
         assert_eq!(expanded, value);

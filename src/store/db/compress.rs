@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 use super::put::Write;
 use super::{Db, Found, StoredString};
 use crate::attributes::AttributesBuf;
-use crate::compression::codec::{BLOCK_HEADER_BYTES, Block};
+use crate::compression::codec::{BLOCK_HEADER_BYTES, ZstdBlock};
 use crate::compression::compressor::PLAIN_BYTES_MIN;
-use crate::compression::frames::{Head, INLINE_CONTENT_MAX, Totals};
+use crate::compression::values::{Head, INLINE_CONTENT_MAX, Totals};
 use crate::entry::{EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, Handle};
@@ -20,13 +20,13 @@ use crate::table::Belongings;
 use crate::value::Value;
 
 /// A string that the current dictionary has compressed.
-pub(crate) struct NewFrame {
-    pub(crate) block: Block,
+pub(crate) struct NewCompressedValue {
+    pub(crate) block: ZstdBlock,
     pub(crate) plain_bytes: usize,
 }
 
 impl Db {
-    /// Stores a string as a frame; `None`, without a change, if it is to stay plain.
+    /// Stores a string compressed; `None`, without a change, if it is to stay plain.
     #[inline(never)]
     pub(super) fn put_compressed(
         &mut self,
@@ -40,32 +40,32 @@ impl Db {
         let candidate = compressor.candidate(key.bytes, plain, metadata.raw)?;
         let block = if compressor.skips(candidate) { None } else { compressor.compress(candidate) };
         compressor.count(candidate, block.as_ref().map_or(plain.len(), |block| block.content().len()));
-        Some(self.put_frame(
+        Some(self.store_compressed(
             key,
             found,
-            NewFrame { block: block?, plain_bytes: plain.len() },
+            NewCompressedValue { block: block?, plain_bytes: plain.len() },
             metadata,
             write,
         ))
     }
 
-    fn put_frame(
+    fn store_compressed(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
-        frame: NewFrame,
+        compressed: NewCompressedValue,
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let NewFrame { mut block, plain_bytes } = frame;
-        let dictionary = &self.compressor.encoder().expect("a frame was just made").dictionary;
+        let NewCompressedValue { mut block, plain_bytes } = compressed;
+        let dictionary = &self.compressor.encoder().expect("a value was just compressed").dictionary;
         let content_bytes = block.content().len();
         let is_object = content_bytes > INLINE_CONTENT_MAX;
         let head = Head { plain_bytes, dictionary: dictionary.number, is_object }.encode();
         let stored_bytes = (BLOCK_HEADER_BYTES + content_bytes) as u64;
         let totals = Totals { values: 1, plain_bytes: plain_bytes as u64, stored_bytes };
-        // The observers of the write may expand the frame, so it counts before.
-        let share = self.table.frames.add(dictionary, totals);
+        // The observers of the write may expand the compressed value, so it counts before.
+        let share = self.table.compressed_values.add(dictionary, totals);
         let mut object = None;
         let reference;
         let payload = if is_object {
@@ -80,9 +80,9 @@ impl Db {
         };
         let content = EntryContent { kind: EntryKind::Compressed, key: key.bytes, payload, metadata };
         let result = self.replace_value(key, found, &content, write);
-        // No entry refers to the frame, and an old entry is as it was.
+        // No entry refers to the compressed value, and an old entry is as it was.
         if result.is_err() {
-            self.table.release(Belongings { object, frame: Some(share), stub: None });
+            self.table.release(Belongings { object, compressed: Some(share), stub: None });
         }
         result
     }
@@ -102,14 +102,18 @@ impl Db {
         put(self, &key, Some(found), Metadata { expires_at_ms, raw, attributes })
     }
 
-    /// Replaces an entry's string with a frame of it. No observer sees that.
-    pub(crate) fn convert_to_frame(&mut self, handle: Handle, frame: NewFrame) -> Result<(), ArenaFull> {
+    /// Replaces an entry's string with its compressed value. No observer sees that.
+    pub(crate) fn convert_to_compressed(
+        &mut self,
+        handle: Handle,
+        compressed: NewCompressedValue,
+    ) -> Result<(), ArenaFull> {
         self.convert(handle, |db, key, found, metadata| {
-            db.put_frame(key, found, frame, metadata, Write::Form)
+            db.store_compressed(key, found, compressed, metadata, Write::Form)
         })
     }
 
-    /// Replaces an entry's frame with its string. No observer sees that.
+    /// Replaces an entry's compressed value with its string. No observer sees that.
     pub(crate) fn convert_to_plain(
         &mut self,
         handle: Handle,
@@ -121,7 +125,7 @@ impl Db {
         })
     }
 
-    /// The memory that [`Db::expand`] would add; `None` if the entry has neither a frame nor a stub.
+    /// The memory that [`Db::expand`] would add; `None` if the entry is neither compressed nor a stub.
     #[inline]
     pub fn expansion_bytes(&self, found: Found) -> Option<usize> {
         let is_compressed =
@@ -130,14 +134,18 @@ impl Db {
     }
 
     /// Makes a string plain until it is replaced, for commands that use only a part of it. No observer sees that. Returns the
-    /// key's entry, or `None` if its frame was damaged and the key is now evicted.
+    /// key's entry, or `None` if its compressed value was damaged and the key is now evicted.
     #[inline]
     pub fn expand(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {
-        if self.expansion_bytes(found).is_none() { Ok(Some(found)) } else { self.expand_frame(key, found) }
+        if self.expansion_bytes(found).is_none() {
+            Ok(Some(found))
+        } else {
+            self.expand_compressed(key, found)
+        }
     }
 
     #[inline(never)]
-    fn expand_frame(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {
+    fn expand_compressed(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {
         let Some(plain) = self.plain_string(found).map(Cow::into_owned) else {
             self.evict_unreadable(found.handle);
             return Ok(None);
@@ -152,17 +160,17 @@ impl Db {
         Ok(self.peek(key))
     }
 
-    /// Evicts an entry whose frame is damaged or whose record is lost, whatever the policy.
+    /// Evicts an entry whose compressed value is damaged or whose record is lost, whatever the policy.
     #[cold]
     pub(crate) fn evict_unreadable(&mut self, handle: Handle) {
         self.remove_entry(self.table.key_hash(handle), handle, Cause::Eviction);
         self.removals.evicted += 1;
     }
 
-    /// Overwrites the frame in an entry's cell, so that it does not expand.
+    /// Overwrites the compressed value in an entry's cell, so that it does not expand.
     #[cfg(test)]
     pub(crate) fn damage(&mut self, found: Found) {
-        assert!(self.expansion_bytes(found).is_some(), "the entry has no frame");
+        assert!(self.expansion_bytes(found).is_some(), "the entry is not compressed");
         let cell = self.table.arena.cell_mut(self.handle(found));
         crate::entry::payload_mut(cell)[BLOCK_HEADER_BYTES..].fill(0xFF);
     }

@@ -55,7 +55,7 @@ use crate::key::ShardMap;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::memory::object::Object;
-use crate::memory::sparse_blocks::DefragState;
+use crate::memory::sparse_slabs::DefragState;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::recent_misses::RecentMisses;
 use crate::observe::registry::ObserverRegistry;
@@ -238,19 +238,19 @@ impl Db {
 
     /// As [`Db::used_bytes`], if no value were compressed.
     pub(crate) fn plain_bytes(&self) -> usize {
-        self.used_bytes() + self.table.frames.saved_bytes()
+        self.used_bytes() + self.table.compressed_values.saved_bytes()
     }
 
     /// Checks every invariant; for tests.
     #[cfg(test)]
     pub fn validate(&self) {
         let table = &self.table;
-        table.arena.validate(self.defrag.retired_block());
+        table.arena.validate(self.defrag.retired_slab());
         table.index.validate(|handle| table.key_hash(handle).hash);
         self.expiry.validate(|handle| table.deadline_ms(handle).unwrap());
         let queued = self.eviction.queues.validate(&table.arena, |_, handle| table.footprint(handle));
         assert_eq!(table.index.entries(), table.arena.live_count());
-        let used = || (0..table.arena.block_count()).flat_map(|block| table.arena.used_cells(block, 0));
+        let used = || (0..table.arena.slab_count()).flat_map(|slab| table.arena.used_cells(slab, 0));
         self.field_expiry.validate(table, used());
         self.attribute_index.validate(table, used());
         let mut with_ttl = 0;
@@ -264,8 +264,8 @@ impl Db {
             objects += usize::from(table.belongings(handle).object.is_some());
         }
         table.objects.validate(objects);
-        table.frames.validate(used().filter_map(|handle| match table.string(handle) {
-            Some(StoredString::Compressed(frame)) => Some(frame),
+        table.compressed_values.validate(used().filter_map(|handle| match table.string(handle) {
+            Some(StoredString::Compressed(compressed)) => Some(compressed),
             _ => None,
         }));
         let shares = used().filter_map(|handle| table.belongings(handle).stub);
@@ -273,7 +273,7 @@ impl Db {
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
         assert!(
-            self.eviction.queue_rebuild_block.is_some() || evictable == queued,
+            self.eviction.queue_rebuild_slab.is_some() || evictable == queued,
             "{evictable} evictable, {queued} queued"
         );
     }

@@ -182,7 +182,7 @@ impl Db {
         }
     }
 
-    /// Sends a key as a whole in the next block, if its slot is logged.
+    /// Sends a key as a whole in the next changeset, if its slot is logged.
     pub(crate) fn log_whole_key(&mut self, key: &Key<'_>) {
         if let Some(mut writer) = self.log_writer() {
             writer.add_whole_key(key);

@@ -185,10 +185,10 @@ impl Db {
         let expires_at_ms = expiry.resolve(|| old_ms);
         let metadata = Metadata { expires_at_ms, raw: new.raw, ..Metadata::default() };
         let content = EntryContent { kind: EntryKind::Inline, key: key.bytes, payload: new.bytes, metadata };
-        let is_plain = entry::kind(cell) == EntryKind::Inline && !entry::has_attributes(cell);
+        let is_simple = entry::kind(cell) == EntryKind::Inline && !entry::has_attributes(cell);
         let fits =
             old_ms.is_some() == expires_at_ms.is_some() && is_good_fit(cell.len(), content.bytes(origin_ms));
-        if !is_plain || !fits || is_captured {
+        if !is_simple || !fits || is_captured {
             return false;
         }
         if self.compressor.concerns(new.bytes.len())
@@ -522,7 +522,7 @@ impl Db {
         } else if bytes != bytes_before {
             self.eviction.queues.resized(&self.table.arena, new, bytes_before, bytes);
         }
-        // A volatile policy evicts only keys with a TTL. And a queue rebuild may have passed the block of the new cell.
+        // A volatile policy evicts only keys with a TTL. And a queue rebuild may have passed the slab of the new cell.
         if new != old || old_deadline_ms.is_some() != expires_at_ms.is_some() {
             self.has_changed = true;
             self.eviction.update_queue(&mut self.table, &self.observers, new, bytes, Queue::Small);

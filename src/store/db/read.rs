@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::{Db, Found, StoredString};
 use crate::attributes::{Attributes, Freshness};
-use crate::compression::frames::Frames;
+use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
 use crate::flash::stub::Stubs;
 use crate::key::Key;
@@ -21,7 +21,7 @@ pub struct ReadEntry<'a> {
     pub is_hot: bool,
     cell: &'a [u8],
     objects: &'a ObjectTable,
-    frames: &'a Frames,
+    compressed_values: &'a CompressedValues,
     stubs: &'a Stubs,
 }
 
@@ -29,7 +29,7 @@ impl<'a> ReadEntry<'a> {
     /// The entry's string; `None` if the value has another type.
     #[inline(always)]
     pub fn string(self) -> Option<StoredString<'a>> {
-        StoredString::of(self.cell, self.objects, self.frames, self.stubs)
+        StoredString::of(self.cell, self.objects, self.compressed_values, self.stubs)
     }
 }
 
@@ -109,7 +109,7 @@ impl Db {
             is_hot,
             cell,
             objects: &self.table.objects,
-            frames: &self.table.frames,
+            compressed_values: &self.table.compressed_values,
             stubs: &self.table.stubs,
         });
         if is_first {
@@ -125,7 +125,7 @@ impl Db {
             is_hot: false,
             cell: self.table.arena.cell(self.handle(found)),
             objects: &self.table.objects,
-            frames: &self.table.frames,
+            compressed_values: &self.table.compressed_values,
             stubs: &self.table.stubs,
         }
     }

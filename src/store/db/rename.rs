@@ -32,8 +32,8 @@ impl DetachedEntry {
 #[derive(Debug)]
 pub struct Room(());
 
-/// Most arena blocks that one more entry may need, including its place in the index.
-const ENTRY_BLOCKS_MAX: usize = 64;
+/// Most arena slabs that one more entry may need, including its place in the index.
+const ENTRY_SLABS_MAX: usize = 64;
 
 impl Db {
     /// Copies an entry's value and metadata. Long strings are shared. `None` if the value is damaged.
@@ -46,11 +46,11 @@ impl Db {
     /// # Errors
     /// The database is full, or nearly so.
     pub fn room(&self) -> Result<Room, ArenaFull> {
-        let left = self.table.arena.blocks_left().min(self.table.index.blocks_left());
-        if left < ENTRY_BLOCKS_MAX { Err(ArenaFull) } else { Ok(Room(())) }
+        let left = self.table.arena.slabs_left().min(self.table.index.slabs_left());
+        if left < ENTRY_SLABS_MAX { Err(ArenaFull) } else { Ok(Room(())) }
     }
 
-    /// Uses up all arena blocks.
+    /// Uses up all arena slabs.
     #[cfg(any(test, feature = "test-util"))]
     pub fn exhaust(&mut self) {
         self.table.arena.exhaust();

@@ -152,7 +152,9 @@ impl Db {
         let result = self.replace_value(key, found, &content, write);
         match result {
             Ok(()) => self.requeue(key),
-            Err(ArenaFull) => drop(self.table.release(Belongings { object, frame: None, stub: Some(share) })),
+            Err(ArenaFull) => {
+                drop(self.table.release(Belongings { object, compressed: None, stub: Some(share) }))
+            }
         }
         result
     }

@@ -28,12 +28,12 @@ pub(crate) struct Decisions {
     main_ghost: GhostQueue,
     /// Target share of the small queue, in bytes.
     small_share: f64,
-    /// Plain S3-FIFO for the LFU policies: the share is fixed, and new entries need a second access to stay.
+    /// Standard S3-FIFO for the LFU policies: the share is fixed, and new entries need a second access to stay.
     is_share_fixed: bool,
 }
 
 impl Decisions {
-    /// Starts without ghosts, for plain S3-FIFO if `is_share_fixed`.
+    /// Starts without ghosts, for standard S3-FIFO if `is_share_fixed`.
     pub(crate) fn new(is_share_fixed: bool) -> Self {
         Self {
             small_ghost: GhostQueue::default(),
@@ -84,7 +84,7 @@ impl Decisions {
     }
 
     /// The frequency with which a candidate moves to the end of the main queue; `None` if it is evicted. Entries
-    /// above the mean size need more accesses to stay, and so do new entries in plain S3-FIFO.
+    /// above the mean size need more accesses to stay, and so do new entries in standard S3-FIFO.
     #[inline]
     pub(crate) fn kept_frequency(&self, candidate: Candidate, mean_bytes: usize) -> Option<u8> {
         let Candidate { is_in_small, frequency, bytes } = candidate;

@@ -112,7 +112,7 @@ pub(crate) struct S3Fifo {
 }
 
 impl S3Fifo {
-    /// Creates empty queues, for plain S3-FIFO if `is_share_fixed`.
+    /// Creates empty queues, for standard S3-FIFO if `is_share_fixed`.
     pub(crate) fn new(is_share_fixed: bool) -> Self {
         Self {
             small: SizedFifo::new(Queue::Small),
@@ -270,7 +270,7 @@ impl S3Fifo {
                 queue.fifo.validate(arena).iter().map(|&handle| footprint(arena, handle)).sum();
             assert_eq!(bytes, queue.bytes);
         }
-        let used = (0..arena.block_count()).flat_map(|block| arena.used_cells(block, 0));
+        let used = (0..arena.slab_count()).flat_map(|slab| arena.used_cells(slab, 0));
         let pinned = used.filter(|&handle| entry::queue(arena.cell(handle)) == Queue::Pinned);
         let pinned_bytes: usize = pinned.map(|handle| footprint(arena, handle) + PINNED_INDEX_BYTES).sum();
         assert_eq!(pinned_bytes, self.pinned_bytes);

@@ -29,8 +29,8 @@ pub(crate) struct EvictionState {
     /// The prefix rules of this database, and whether one of them has `EVICT no`.
     rules: Option<Arc<RuleTable>>,
     pub(super) pins_any: bool,
-    /// Next block of the queue rebuild that follows a change of the policy, the rules or the replica slots.
-    pub(crate) queue_rebuild_block: Option<usize>,
+    /// Next slab of the queue rebuild that follows a change of the policy, the rules or the replica slots.
+    pub(crate) queue_rebuild_slab: Option<usize>,
 }
 
 impl EvictionState {
@@ -40,7 +40,7 @@ impl EvictionState {
             policy,
             rules: None,
             pins_any: false,
-            queue_rebuild_block: None,
+            queue_rebuild_slab: None,
         }
     }
 
@@ -50,7 +50,7 @@ impl EvictionState {
         self.policy = policy;
         self.queues.set_share_fixed(policy.is_lfu());
         if membership_changes {
-            self.queue_rebuild_block = Some(0);
+            self.queue_rebuild_slab = Some(0);
         }
     }
 
@@ -59,7 +59,7 @@ impl EvictionState {
         self.pins_any = rules.pins_any();
         self.rules = Some(Arc::clone(rules));
         if pinned_before || self.pins_any {
-            self.queue_rebuild_block = Some(0);
+            self.queue_rebuild_slab = Some(0);
         }
     }
 

@@ -82,7 +82,7 @@ impl<'a> Evictor<'a> {
     fn take_victims(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> SmallVec<[Victim; VICTIMS_MAX]> {
         // A random draw and the rebuild of the queues would both meet the victims again.
         let is_distinct =
-            self.db.eviction.policy.uses_queues() && self.db.eviction.queue_rebuild_block.is_none();
+            self.db.eviction.policy.uses_queues() && self.db.eviction.queue_rebuild_slab.is_none();
         let wanted_bytes = if is_distinct { slice.wanted_bytes } else { 0 };
         let mut victims = SmallVec::new();
         let mut taken_bytes = 0;
@@ -132,7 +132,7 @@ impl<'a> Evictor<'a> {
     /// at random, and take the oldest such entry if they draw none.
     fn own_victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
         // Outside a rebuild the queues have all evictable entries, so no draw could find one.
-        if self.db.eviction.queues.entries() == 0 && self.db.eviction.queue_rebuild_block.is_none() {
+        if self.db.eviction.queues.entries() == 0 && self.db.eviction.queue_rebuild_slab.is_none() {
             return None;
         }
         let victim = match self.db.eviction.policy {
@@ -231,7 +231,7 @@ impl<'a> Evictor<'a> {
     /// Continues a queue rebuild if it has left the queues empty. Returns whether they have entries now. If work
     /// remains, the slice counts as exhausted, so that the caller tries again.
     fn refill_queues(&mut self, slice: &mut EvictionSlice) -> bool {
-        if self.db.eviction.queues.entries() > 0 || self.db.eviction.queue_rebuild_block.is_none() {
+        if self.db.eviction.queues.entries() > 0 || self.db.eviction.queue_rebuild_slab.is_none() {
             return false;
         }
         if self.rebuild_queues_slice() {
@@ -243,27 +243,27 @@ impl<'a> Evictor<'a> {
     /// Updates the queue membership of a bounded number of entries, after a change of the policy, the rules or the
     /// replica slots. Entries that were accessed join the main queue. Returns true while work remains.
     pub(crate) fn rebuild_queues_slice(&mut self) -> bool {
-        let Some(mut block) = self.db.eviction.queue_rebuild_block else { return false };
+        let Some(mut slab) = self.db.eviction.queue_rebuild_slab else { return false };
         let mut visited = 0;
         while visited < REQUEUED_PER_SLICE {
-            if block >= self.db.table.arena.block_count() {
-                self.db.eviction.queue_rebuild_block = None;
+            if slab >= self.db.table.arena.slab_count() {
+                self.db.eviction.queue_rebuild_slab = None;
                 return false;
             }
             let Db { table, observers, eviction, handle_buffer: handles, has_changed, .. } = &mut *self.db;
             handles.clear();
-            handles.extend(table.arena.used_cells(block, 0));
+            handles.extend(table.arena.used_cells(slab, 0));
             for &handle in handles.iter() {
                 let bytes = table.footprint(handle);
                 let was_accessed = entry::frequency(table.arena.cell(handle)) > 0;
                 let queue = if was_accessed { Queue::Main } else { Queue::Small };
                 *has_changed |= eviction.update_queue(table, observers, handle, bytes, queue);
             }
-            // A released block counts, too, or many of them would make the slice long.
+            // A released slab counts, too, or many of them would make the slice long.
             visited += handles.len().max(1);
-            block += 1;
+            slab += 1;
         }
-        self.db.eviction.queue_rebuild_block = Some(block);
+        self.db.eviction.queue_rebuild_slab = Some(slab);
         true
     }
 }
@@ -316,8 +316,8 @@ mod tests {
         assert!(evict_slice(&mut shard));
         let db = shard.db(0);
         assert_eq!(db.entries(), ENTRIES - 1);
-        let blocks = 0..db.table.arena.block_count();
-        let handles = blocks.flat_map(|block| db.table.arena.used_cells(block, 0));
+        let slabs = 0..db.table.arena.slab_count();
+        let handles = slabs.flat_map(|slab| db.table.arena.used_cells(slab, 0));
         let examined =
             handles.filter(|&handle| entry::frequency(db.table.arena.cell(handle)) < FREQUENCY_MAX);
         assert_eq!(examined.count(), CANDIDATES_MAX);
@@ -359,7 +359,7 @@ mod tests {
         while Evictor::new(db).rebuild_queues_slice() {}
         db.validate();
         let mut handles =
-            (0..db.table.arena.block_count()).flat_map(|block| db.table.arena.used_cells(block, 0));
+            (0..db.table.arena.slab_count()).flat_map(|slab| db.table.arena.used_cells(slab, 0));
         assert!(!handles.any(|handle| db.eviction.is_evictable(&db.table, &db.observers, handle)));
         db.observers.hidden_counts().0
     }

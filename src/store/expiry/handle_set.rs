@@ -1,6 +1,6 @@
 //! A small unordered set of handles, with three bytes each until a handle needs four.
 //!
-//! Four bytes are needed once a database has more than 4096 blocks in one shard, about 250 MB. Until then the
+//! Four bytes are needed once a database has more than 4096 slabs in one shard, about 250 MB. Until then the
 //! expiry index is a quarter smaller. Sizes are counted in the allocator's size classes, and the capacity stays
 //! near the length: a set that shrank by a quarter can release the rest.
 

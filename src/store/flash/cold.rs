@@ -79,7 +79,7 @@ pub(crate) enum ColdRecord {
 #[derive(Clone, Debug)]
 pub struct ColdValue {
     pub(crate) string: Fingerprint,
-    /// Present if the record is a frame.
+    /// Present if the record is compressed.
     pub(crate) dictionary: Option<Arc<Dictionary>>,
     pub(crate) record: ColdRecord,
 }

@@ -28,7 +28,7 @@ const STEP_SHARE: u64 = 4;
 const PACED_SHARE: u64 = 16;
 const PACED_BYTES_MAX: u64 = 2 << 20;
 /// The values that are read ahead of one request take at most this part of the limit, within the next two bounds. The upper
-/// one is half of the largest unit of replication, which gets them all.
+/// one is half of the largest atomic batch of replication, which gets them all.
 const READ_SHARE: u64 = 16;
 const READ_BYTES_MIN: u64 = 1 << 20;
 const READ_BYTES_MAX: u64 = 32 << 20;
@@ -222,7 +222,7 @@ impl Keyspace {
             return Some(true);
         }
         let tolerated_bytes =
-            self.excess_bytes().saturating_sub_unsigned(step_bytes).max(self.tolerated_import_bytes());
+            self.excess_bytes().saturating_sub_unsigned(step_bytes).max(self.tolerated_incoming_bytes());
         let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
         Some(self.evict_to(tolerated_bytes, shard, 0, lock).is_ok())
     }

@@ -6,7 +6,7 @@
 //! The [copies](super::copies) of other nodes' strings are never evicted, and only lose their records. So two more events
 //! begin a scan: memory runs short while it keeps such records, and the node takes their slot over.
 //!
-//! A stub that moves to an earlier block during a scan stays until the next one. Its read fails if the record is gone.
+//! A stub that moves to an earlier slab during a scan stays until the next one. Its read fails if the record is gone.
 
 use std::task::Waker;
 
@@ -55,7 +55,7 @@ impl<'a> StubScanner<'a> {
         let evicted_max = self.db.removals.evicted + EVICTIONS_PER_SLICE as u64;
         for _ in 0..VISITS_PER_SLICE {
             let table = &mut self.db.table;
-            if cursor.block >= table.arena.block_count() {
+            if cursor.slab >= table.arena.slab_count() {
                 table.stubs.scanned_floor = cursor.floor;
                 table.stubs.oldest = cursor.oldest;
                 // The next slice finds out whether another scan must follow.
@@ -64,9 +64,9 @@ impl<'a> StubScanner<'a> {
             if table.stubs.recalls.len() == RECALLS_MAX || self.db.removals.evicted == evicted_max {
                 break;
             }
-            let next = table.arena.used_cells(cursor.block, cursor.cell).next();
+            let next = table.arena.used_cells(cursor.slab, cursor.cell).next();
             let Some(handle) = next else {
-                cursor = ScanCursor { block: cursor.block + 1, cell: 0, ..cursor };
+                cursor = ScanCursor { slab: cursor.slab + 1, cell: 0, ..cursor };
                 continue;
             };
             cursor.cell = handle.cell() + 1;
@@ -98,7 +98,7 @@ impl<'a> StubScanner<'a> {
         if stubs.cursor.is_none() && is_needed {
             stubs.has_protected = false;
             stubs.needs_scan = false;
-            stubs.cursor = Some(ScanCursor { block: 0, cell: 0, floor, oldest: head });
+            stubs.cursor = Some(ScanCursor { slab: 0, cell: 0, floor, oldest: head });
         }
     }
 

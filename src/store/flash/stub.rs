@@ -1,33 +1,33 @@
 //! The payload of an entry whose string has been spilled, and the stubs of one database in one shard.
 //!
-//! A stub has the kind of a compressed entry. It begins like the [head of a frame](crate::compression::frames), and sets a bit
-//! that no such head has. All numbers are little-endian.
+//! A stub has the kind of a compressed entry. It begins like the [head of a compressed value](crate::compression::values),
+//! and sets a bit that no such head has. All numbers are little-endian.
 //!
 //! ```text
-//! 0–2    head: length of a frame's string · number of its dictionary · is an object · is lost · is a frame · 1
+//! 0–2    head: plain length · number of its dictionary · is an object · is lost · is compressed · 1
 //! 3–9    position of the record, or the number of its object
 //! 10–12  length of the record
 //! 13–20  its hash
-//! 21–28  only for a frame on the disk: the hash of its string
+//! 21–28  only for a compressed value on the disk: the hash of its string
 //! ```
-//! The record is the string itself, or the content of its frame. If it is not on the disk, length and hash are those of the
+//! The record is the string itself, or its compressed content. If it is not on the disk, length and hash are those of the
 //! string. Shutdown snapshots have this format, too.
 
 use std::sync::Arc;
 
 use super::tier::{StubTotals, Tier};
 use crate::compression::codec::Dictionary;
-use crate::compression::frames::{Frames, Head, Share, Totals};
+use crate::compression::values::{CompressedValues, Head, Share, Totals};
 use crate::entry::{self, EntryKind, HEADER_BYTES};
 use crate::local_slot::LocalSlot;
 use larder_flash::{Location, PendingRead, RECORD_BYTES_MAX, hash_of};
 
-/// Length of the payload, without and with the hash of a frame's string.
+/// Length of the payload, without and with the hash of the plain bytes.
 pub(crate) const STUB_BYTES: usize = 21;
-const FRAME_STUB_BYTES: usize = 29;
+const COMPRESSED_STUB_BYTES: usize = 29;
 /// Bits of the last byte of the head.
 const IS_LOST: u8 = 1 << 5;
-const IS_FRAME: u8 = 1 << 6;
+const IS_COMPRESSED: u8 = 1 << 6;
 const IS_STUB: u8 = 1 << 7;
 /// Estimated bytes of an entry in the indexes.
 const INDEX_BYTES: usize = 8;
@@ -77,14 +77,14 @@ pub(crate) enum Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stub {
     pub(crate) string: Fingerprint,
-    /// The number of the dictionary if the record is a frame; `None` if it is the string itself.
+    /// The number of the dictionary if the record is compressed; `None` if it is the string itself.
     pub(crate) dictionary: Option<u8>,
     pub(crate) place: Place,
 }
 
 /// An encoded stub.
 pub(crate) struct Payload {
-    bytes: [u8; FRAME_STUB_BYTES],
+    bytes: [u8; COMPRESSED_STUB_BYTES],
     length: usize,
 }
 
@@ -99,9 +99,9 @@ impl Stub {
         let is_object = matches!(self.place, Place::Memory(_));
         let plain_bytes = if self.dictionary.is_some() { self.string.length as usize } else { 0 };
         let head = Head { plain_bytes, dictionary: self.dictionary.unwrap_or(0), is_object };
-        let mut bytes = [0; FRAME_STUB_BYTES];
+        let mut bytes = [0; COMPRESSED_STUB_BYTES];
         bytes[..3].copy_from_slice(&head.encode());
-        bytes[2] |= if self.dictionary.is_some() { IS_STUB | IS_FRAME } else { IS_STUB };
+        bytes[2] |= if self.dictionary.is_some() { IS_STUB | IS_COMPRESSED } else { IS_STUB };
         let mut record = self.string;
         match self.place {
             Place::Disk(Location { position, length, hash }) => {
@@ -122,7 +122,7 @@ impl Stub {
         let (fixed, string_hash) =
             payload.split_at_checked(STUB_BYTES).filter(|_| is_stub_payload(payload))?;
         let (head, _) = Head::decode(fixed);
-        let dictionary = (fixed[2] & IS_FRAME != 0).then_some(head.dictionary);
+        let dictionary = (fixed[2] & IS_COMPRESSED != 0).then_some(head.dictionary);
         let record = Fingerprint::decode(&fixed[10..])?;
         let place = if fixed[2] & IS_LOST != 0 {
             Place::Lost
@@ -146,8 +146,8 @@ impl Stub {
     }
 
     fn payload_bytes(self) -> usize {
-        let is_frame_on_disk = self.dictionary.is_some() && matches!(self.place, Place::Disk(_));
-        if is_frame_on_disk { FRAME_STUB_BYTES } else { STUB_BYTES }
+        let is_compressed_on_disk = self.dictionary.is_some() && matches!(self.place, Place::Disk(_));
+        if is_compressed_on_disk { COMPRESSED_STUB_BYTES } else { STUB_BYTES }
     }
 
     /// The part of its database's stubs that this one is, with a key of this length in this slot.
@@ -219,7 +219,7 @@ impl StubShare {
 /// The progress of a [scan](super::scan).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScanCursor {
-    pub(super) block: usize,
+    pub(super) slab: usize,
     pub(super) cell: usize,
     /// The ring's floor when the scan began.
     pub(super) floor: u64,
@@ -232,7 +232,7 @@ pub(crate) struct ScanCursor {
 pub(crate) struct Stubs {
     pub(crate) tier: Option<Arc<Tier>>,
     /// Holds each dictionary as long as a record needs it. Its totals stay 0.
-    pub(super) dictionaries: Frames,
+    pub(super) dictionaries: CompressedValues,
     pub(crate) totals: StubTotals,
     /// The number of stubs in each slot, negated in a replica slot. It ends with the last slot that has had one.
     by_slot: Vec<i32>,
@@ -323,16 +323,16 @@ impl Stubs {
 #[cfg(test)]
 mod tests {
     use super::{Fingerprint, Location, Place, Stub, is_stub_payload};
-    use crate::compression::frames::{self, Head};
+    use crate::compression::values::{self, Head};
 
     #[test]
-    fn stubs_round_trip_and_differ_from_frames() {
+    fn stubs_round_trip_and_differ_from_compressed_values() {
         let string = Fingerprint { length: (1 << 17) - 1, hash: u64::MAX - 1 };
         let plain = Location { position: (1 << 56) - 1, length: string.length, hash: string.hash };
-        let frame = Location { length: 1 << 20, hash: 7, ..plain };
+        let compressed = Location { length: 1 << 20, hash: 7, ..plain };
         for (dictionary, place, object) in [
             (None, Place::Disk(plain), None),
-            (Some(7), Place::Disk(frame), None),
+            (Some(7), Place::Disk(compressed), None),
             (None, Place::Memory(u32::MAX), Some(u32::MAX)),
             (Some(0), Place::Memory(1), Some(1)),
             (None, Place::Lost, None),
@@ -341,7 +341,7 @@ mod tests {
             let payload = stub.encode();
             let payload = payload.as_bytes();
             assert_eq!(Stub::decode(payload), Some(stub));
-            assert_eq!(frames::object_number(payload), object);
+            assert_eq!(values::object_number(payload), object);
             assert_eq!(Stub::decode(&payload[..payload.len() - 1]), None);
             assert_eq!(Stub::decode(&[payload, &[0; 9]].concat()), None);
         }

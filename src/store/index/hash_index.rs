@@ -18,7 +18,7 @@ use crate::cpu;
 use crate::index::bucket::{Bucket, BucketOwner, BucketView, ShrinkMode, spare_capacity};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
-use crate::memory::sparse_blocks::DefragState;
+use crate::memory::sparse_slabs::DefragState;
 
 /// Entries of a bucket before it is split; a compromise between the costs of searching and splitting.
 const BUCKET_MAX: usize = 128;
@@ -415,9 +415,9 @@ impl Index {
         self.version
     }
 
-    /// Blocks that the arena can still add.
-    pub(crate) fn blocks_left(&self) -> usize {
-        self.arena.blocks_left()
+    /// Slabs that the arena can still add.
+    pub(crate) fn slabs_left(&self) -> usize {
+        self.arena.slabs_left()
     }
 
     /// Adds an entry, which must not be in the index.
@@ -562,7 +562,7 @@ impl Index {
         self.reusable_bytes() > (self.arena.touched_bytes() / SPARSE_SHARE).max(SPARSE_MIN_BYTES)
     }
 
-    /// Moves a bounded number of buckets out of a sparse block. Returns whether there was anything worth moving.
+    /// Moves a bounded number of buckets out of a sparse slab. Returns whether there was anything worth moving.
     pub(crate) fn defrag_slice(&mut self) -> bool {
         let mut moves = std::mem::take(&mut self.moves);
         let worthwhile = self.defrag.next_moves(&mut self.arena, &mut moves);
@@ -588,7 +588,7 @@ impl Index {
             Some(number) => &mut directories[number].branches[owner.branch as usize].bucket,
         };
         debug_assert_eq!(bucket.handle, old);
-        // The bucket keeps its size class. Otherwise buckets of one class would start new blocks in many.
+        // The bucket keeps its size class. Otherwise buckets of one class would start new slabs in many.
         let room = bucket.capacity(arena).min(bucket.len() + 1 + spare_capacity(bucket.len()));
         bucket.resize(arena, owner, room).is_ok()
     }

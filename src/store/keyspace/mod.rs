@@ -6,7 +6,7 @@
 //! Memory: a shard publishes its usage when its lock is released. It corrects the total over all shards only once
 //! it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom share a cache line. A write compares
 //! the total with the limit by two atomic loads. Free arena cells count as available up to a 64th of the limit, or
-//! up to a minimum for each shard. Beyond that they count as used until their blocks are emptied. Database 0 has
+//! up to a minimum for each shard. Beyond that they count as used until their slabs are emptied. Database 0 has
 //! its tables from the start, and an emptied database keeps them. A limit set relative to an empty keyspace is
 //! therefore entirely available to entries.
 //!
@@ -60,7 +60,7 @@ const DROP_QUEUE_MAX: usize = 1024;
 /// Free cells count as available up to the limit divided by this, which also bounds resident memory beyond the
 /// limit.
 const REUSABLE_SHARE: i64 = 64;
-/// The last part of the limit, in which writers soon need the memory of sparse blocks.
+/// The last part of the limit, in which writers soon need the memory of sparse slabs.
 const PRESSURE_SHARE: i64 = 16;
 /// The multiplier of Fibonacci hashing.
 const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -101,7 +101,7 @@ pub enum Backlog {
     None,
     /// Defragmentation, a sweep, a scan of the stubs, or a queue rebuild after a change of policy. None of them is urgent.
     Housekeeping,
-    /// Expired entries, memory above the limit, or sparse blocks just below it. Without this work, writers must
+    /// Expired entries, memory above the limit, or sparse slabs just below it. Without this work, writers must
     /// soon free the memory themselves.
     MemoryPressure,
 }
@@ -435,12 +435,12 @@ impl Keyspace {
     pub fn counted_bytes(&self) -> u64 {
         let used = self.totals.used.load(Ordering::Relaxed);
         let limit = self.limit.load(Ordering::Relaxed) as i64;
-        (used - self.room_in_blocks(if limit == 0 { used } else { limit })).max(0) as u64
+        (used - self.room_in_slabs(if limit == 0 { used } else { limit })).max(0) as u64
     }
 
     /// Bytes of free cells that count as available under a limit of `base` bytes.
     #[inline]
-    fn room_in_blocks(&self, base: i64) -> i64 {
+    fn room_in_slabs(&self, base: i64) -> i64 {
         let most = (base / REUSABLE_SHARE).max((REUSABLE_MIN_BYTES * self.shard_map().hash_shards()) as i64);
         self.totals.reusable.load(Ordering::Relaxed).min(most)
     }
@@ -457,7 +457,7 @@ impl Keyspace {
         if limit == 0 {
             return i64::MIN;
         }
-        self.totals.used.load(Ordering::Relaxed) - self.room_in_blocks(limit) - limit
+        self.totals.used.load(Ordering::Relaxed) - self.room_in_slabs(limit) - limit
     }
 
     /// Evicts entries before a write to `shard` that will add about `wanted_bytes`. The caller must hold no lock.
@@ -475,10 +475,10 @@ impl Keyspace {
 
     /// As [`Keyspace::evict_for`], for a change that another node sends. It may exceed the limit a little if this
     /// node is a replica ([`crate::memory::roles`]). Shards that a long command has locked are skipped.
-    pub fn evict_for_import(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+    pub fn evict_for_incoming(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
-        self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock)
-            .or_else(|_| self.overdraw_for_import(shard, wanted_bytes))
+        self.evict_to(self.tolerated_incoming_bytes(), shard, wanted_bytes, lock)
+            .or_else(|_| self.overdraw_for_incoming(shard, wanted_bytes))
     }
 
     /// Evicts entries until a write of `wanted_bytes` will exceed the limit by at most `tolerated`. `lock` returns `None`
@@ -545,7 +545,7 @@ impl Keyspace {
     /// Whether there are more free cells than count as available.
     #[inline]
     pub(super) fn is_fragmented(&self) -> bool {
-        self.totals.reusable.load(Ordering::Relaxed) > self.room_in_blocks(self.limit_bytes() as i64)
+        self.totals.reusable.load(Ordering::Relaxed) > self.room_in_slabs(self.limit_bytes() as i64)
     }
 
     /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild, sweep and
@@ -585,9 +585,10 @@ impl Keyspace {
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
         self.rounds.report_surplus(&guard);
         drop(guard);
-        let is_over_limit = self.excess_bytes() > self.tolerated_import_bytes();
+        let is_over_limit = self.excess_bytes() > self.tolerated_incoming_bytes();
         if may_remove && is_over_limit && self.evicts() && !self.needs_training(0) {
-            removals |= self.evict_to_flash(shard).unwrap_or_else(|| self.evict_for_import(shard, 0).is_ok());
+            removals |=
+                self.evict_to_flash(shard).unwrap_or_else(|| self.evict_for_incoming(shard, 0).is_ok());
         }
         removals |= may_remove && self.evict_for_replicas(shard);
         match (removals || housekeeping && is_tight, housekeeping) {
@@ -637,7 +638,7 @@ impl Keyspace {
             (&self.totals.used, &shared.used, &shared.used_unpublished, delta.bytes),
             (&self.totals.reusable, &shared.reusable, &shared.reusable_unpublished, delta.reusable),
         ] {
-            // Only the lock's holder writes these, so plain loads and stores suffice.
+            // Only the lock's holder writes these, so separate loads and stores suffice.
             own.store(own.load(Ordering::Relaxed) + delta, Ordering::Relaxed);
             let total = unpublished.load(Ordering::Relaxed) + delta;
             if total != 0 && (exact || total.abs() >= UNPUBLISHED_BYTES_MAX) {

@@ -211,7 +211,7 @@ impl<'a> VictimSearch<'a> {
             };
             // The caller reads the totals next, and would evict again for bytes that were not published.
             shard.exact = true;
-            // Excess free cells are recovered by emptying blocks, not by evicting more.
+            // Excess free cells are recovered by emptying slabs, not by evicting more.
             if keyspace.is_fragmented() && shard.defrag_if_sparse() {
                 return Some(0);
             }
@@ -396,11 +396,14 @@ mod tests {
         for policy in [Policy::AllkeysRandom, Policy::VolatileRandom] {
             let keyspace = cache(3, policy);
             write(&keyspace, "{tag}", 0..3000, HOUR_MS);
-            write(&keyspace, "plain", 0..3000, HOUR_MS);
+            write(&keyspace, "untagged", 0..3000, HOUR_MS);
             write(&keyspace, "new", 0..5000, HOUR_MS);
             let tagged = read(&keyspace, "{tag}", 0..3000);
-            let plain = read(&keyspace, "plain", 0..3000);
-            assert!(plain < 2500 && tagged.abs_diff(plain) < 400, "{policy:?}: {tagged} and {plain}");
+            let untagged = read(&keyspace, "untagged", 0..3000);
+            assert!(
+                untagged < 2500 && tagged.abs_diff(untagged) < 400,
+                "{policy:?}: {tagged} and {untagged}"
+            );
         }
     }
 

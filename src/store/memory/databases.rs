@@ -99,7 +99,7 @@ impl Keyspace {
 
     /// As [`Self::overdraw_for_client`], for a change that another node sends to a shard.
     #[cold]
-    pub(crate) fn overdraw_for_import(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+    pub(crate) fn overdraw_for_incoming(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         if shard < self.shard_map().hash_shards() {
             return self.overdraw_while_displaced(wanted_bytes);
         }

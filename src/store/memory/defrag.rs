@@ -1,4 +1,4 @@
-//! Defragmentation of a database: moves entries and index buckets out of sparse blocks, in bounded slices.
+//! Defragmentation of a database: moves entries and index buckets out of sparse slabs, in bounded slices.
 
 use crate::compression::sweep::Sweeper;
 use crate::db::Db;
@@ -19,7 +19,7 @@ impl<'a> Defragmenter<'a> {
         Self { db }
     }
 
-    /// Moves a bounded number of entries or index buckets out of a sparse block, whose memory is then released or
+    /// Moves a bounded number of entries or index buckets out of a sparse slab, whose memory is then released or
     /// serves another size class. Entries are included only if `entries` is true. Returns whether there was
     /// anything worth moving. Both kinds take turns, so neither waits for the end of the other.
     pub(crate) fn defrag_slice(&mut self, entries: bool) -> bool {
@@ -75,7 +75,7 @@ impl<'a> Defragmenter<'a> {
         db.table.index.replace(hashed, old, new);
         let footprint = db.table.footprint(new);
         db.eviction.queues.relocated(&db.table.arena, new, footprint_before, footprint);
-        // A queue rebuild may already have passed the entry's new block.
+        // A queue rebuild may already have passed the entry's new slab.
         db.eviction.update_queue(&mut db.table, &db.observers, new, footprint, Queue::Small);
         db.table.arena.free(old);
         Some(new)

@@ -4,8 +4,8 @@
 //! arena          slab allocator for entries and index buckets
 //! object         values outside their entry's cell
 //! size_class     the general allocator's size classes
-//! defrag         moves entries out of sparse blocks
-//! sparse_blocks  selects these blocks
+//! defrag         moves entries out of sparse slabs
+//! sparse_slabs   selects these slabs
 //! stats          counters for memory and removals
 //! maxmemory      the limit, and the reserve below it
 //! growth         the bounds on the result of a write
@@ -23,5 +23,5 @@ pub(crate) mod object;
 pub(super) mod role_state;
 pub(crate) mod roles;
 pub mod size_class;
-pub(super) mod sparse_blocks;
+pub(super) mod sparse_slabs;
 pub mod stats;

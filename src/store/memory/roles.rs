@@ -197,7 +197,7 @@ impl Keyspace {
     }
 
     /// The excess up to which changes from other nodes, keys of a snapshot and maintenance evict nothing.
-    pub(crate) fn tolerated_import_bytes(&self) -> i64 {
+    pub(crate) fn tolerated_incoming_bytes(&self) -> i64 {
         if self.is_restoring() {
             self.excess_max() + self.reserved_bytes().cast_signed()
         } else if self.roles.has_copies() || self.is_rebalanced() {
@@ -333,7 +333,7 @@ mod tests {
         assert!(keyspace.is_over_limit());
         assert_eq!(keyspace.pressure_bytes(), 0);
         let (own, copies) = entries(&keyspace);
-        keyspace.evict_for_import(0, 1000).expect("a small excess");
+        keyspace.evict_for_incoming(0, 1000).expect("a small excess");
         assert_eq!(entries(&keyspace), (own, copies), "the primary's removals may be on their way");
         for _ in 0..100 {
             keyspace.evict_for(0, 0).expect("the node has keys of its own");
@@ -366,7 +366,7 @@ mod tests {
         fill(&keyspace, 1_000_000..2_000_000, |_, is_own| !is_own, is_tight);
         let (_, copies) = entries(&keyspace);
         for _ in 0..100 {
-            keyspace.evict_for_import(0, 1000).expect("the node has keys of its own");
+            keyspace.evict_for_incoming(0, 1000).expect("the node has keys of its own");
         }
         let (left, replicated) = entries(&keyspace);
         assert!(left < own && replicated == copies);
@@ -389,11 +389,11 @@ mod tests {
     }
 
     #[test]
-    fn an_import_does_not_wait_for_a_long_command_to_evict() {
+    fn an_incoming_change_does_not_wait_for_a_long_command_to_evict() {
         let keyspace = replica(Policy::AllkeysLru);
         fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > FULL_BYTES);
         let _command = keyspace.lock(0);
-        assert!(keyspace.evict_for_import(0, LIMIT_BYTES as usize / 16).is_ok());
+        assert!(keyspace.evict_for_incoming(0, LIMIT_BYTES as usize / 16).is_ok());
     }
 
     #[test]
@@ -402,10 +402,10 @@ mod tests {
         fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > FULL_BYTES);
         let slot = slot_of(b"key");
         keyspace.set_replica_slot(slot, true);
-        assert!(keyspace.evict_for_import(0, 1000).is_ok());
+        assert!(keyspace.evict_for_incoming(0, 1000).is_ok());
         keyspace.show_slot(slot);
         keyspace.balance_roles();
-        assert!(keyspace.evict_for_import(0, 1000).is_err());
+        assert!(keyspace.evict_for_incoming(0, 1000).is_err());
     }
 
     #[test]
@@ -433,7 +433,7 @@ mod tests {
     fn copies_that_do_not_fit_are_refused() {
         let keyspace = replica(Policy::AllkeysLru);
         fill(&keyspace, 0..1_000_000, |_, is_own| !is_own, || keyspace.counted_bytes() > FULL_BYTES);
-        assert!(keyspace.evict_for_import(0, 1000).is_ok());
-        assert!(keyspace.evict_for_import(0, LIMIT_BYTES as usize / 16).is_err());
+        assert!(keyspace.evict_for_incoming(0, 1000).is_ok());
+        assert!(keyspace.evict_for_incoming(0, LIMIT_BYTES as usize / 16).is_err());
     }
 }

@@ -84,7 +84,7 @@ pub struct FillLeaseTerms {
 enum FillLeaseState {
     /// The key has not changed since the grant. The time of the fill lease may be over.
     Unfilled,
-    /// Only plain writes have followed. Clients that have missed together all write, so each of these is a fill.
+    /// Only unconditional SETs have followed. Clients that have missed together all write, so each of these is a fill.
     Filled,
     /// Any other write or a deletion has followed, or UNLEASE.
     Ended,
@@ -133,12 +133,12 @@ impl FillLease {
     }
 
     /// Whether a write without a token is a fill.
-    pub fn accepts_plain_fill(&self, now_ms: u64) -> bool {
+    pub fn accepts_unconditional_fill(&self, now_ms: u64) -> bool {
         !self.share().has_tokens && self.state != FillLeaseState::Ended && self.last_load.lasts(now_ms)
     }
 
-    /// Records that the write which has just ended the fill lease was a plain fill. Further ones may follow.
-    pub fn record_plain_fill(&mut self) {
+    /// Records that the write which has just ended the fill lease was an unconditional fill. Further ones may follow.
+    pub fn record_unconditional_fill(&mut self) {
         self.state = FillLeaseState::Filled;
     }
 

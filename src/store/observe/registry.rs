@@ -261,7 +261,7 @@ impl ObserverRegistry {
             if empty {
                 log.record_flush(|shard, slot| table.shard_map.slot_at(shard, slot));
             } else {
-                log.drop_blocks();
+                log.drop_changesets();
             }
         }
         taken.hidden_entries = 0;

@@ -1,7 +1,7 @@
-//! Changes on their way into the replication log of their database, and the encoding of listed keys when a block
+//! Changes on their way into the replication log of their database, and the encoding of listed keys when a changeset
 //! is sealed. A *listed key* is a changed key that the log has only by name until then.
 //!
-//! Order: at a replica, the encoded changes of a block come first, then the listed keys in their latest state. So
+//! Order: at a replica, the encoded changes of a changeset come first, then the listed keys in their latest state. So
 //! a key that is listed as a whole needs no other records, and a collection with a tracker only those of its
 //! changes.
 
@@ -15,9 +15,9 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::observe::change::{Change, Edit};
 use crate::stored_string::StoredString;
-use crate::transfer::block::{Block, put_frame};
+use crate::transfer::changeset::{Changeset, put_frame};
 use crate::transfer::encode::EntryEncoder;
-use crate::transfer::log::{ReplicationLog, SealCost, UNIT_BYTES_MAX};
+use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, ReplicationLog, SealCost};
 use crate::transfer::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::Value;
@@ -26,19 +26,19 @@ use crate::value::dirty_elements::Tracker;
 /// Longest entry that is encoded whenever it changes. Longer ones are listed, which costs about as much as copying
 /// this many bytes.
 const RECORDED_BYTES_MAX: usize = 4096;
-/// The same in a slot that has changed in the open block already. A hot key is then sent twice for each block at most.
+/// The same in a slot that has changed in the open changeset already. A hot key is then sent twice for each changeset at most.
 const HOT_RECORDED_BYTES_MAX: usize = 256;
 /// An edit of a string of this length or more is sent as a patch, if it covers less than half of the string.
 const PATCHED_BYTES_MIN: usize = 256;
-/// A longer patch could fill the open block, so the string is shared as a whole instead.
-const PATCH_BYTES_MAX: usize = UNIT_BYTES_MAX / 2;
+/// A longer patch could fill the open changeset, so the string is shared as a whole instead.
+const PATCH_BYTES_MAX: usize = ATOMIC_BATCH_BYTES_MAX / 2;
 /// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
 const STEP_BYTES: usize = 64 * 1024;
-/// Number of steps of one unit to which [`STEP_BYTES`] applies. Clients may change keys as fast as they are encoded,
+/// Number of steps of one atomic batch to which [`STEP_BYTES`] applies. Clients may change keys as fast as they are encoded,
 /// so the step after these encodes all remaining keys.
-const UNIT_STEPS_MAX: usize = 16;
-/// A longer block drops the log, and replicas copy their slots again. This leaves room for a string of 512 MB.
-const BLOCK_BYTES_MAX: usize = 640 << 20;
+const BATCH_STEPS_MAX: usize = 16;
+/// A longer changeset drops the log, and replicas copy their slots again. This leaves room for a string of 512 MB.
+const CHANGESET_BYTES_MAX: usize = 640 << 20;
 
 /// Writes the changes of a database to its log.
 pub(crate) struct LogWriter<'a> {
@@ -51,9 +51,9 @@ impl LogWriter<'_> {
     pub(crate) fn add_change(&mut self, change: &Change<'_>) {
         // Writes never wait for replicas, so a log that is not sealed in time ends here.
         if self.log.is_full() {
-            self.drop_blocks();
+            self.drop_changesets();
         }
-        let was_empty = self.log.is_open_block_empty();
+        let was_empty = self.log.is_open_changeset_empty();
         let bytes_before = self.log.bytes();
         // A long key could exceed a record, and only a listed key can be split into several.
         let is_recorded = change.key.len() <= INLINE_KEY_MAX && self.record_change(change);
@@ -68,13 +68,13 @@ impl LogWriter<'_> {
                 self.raise_seal_cost(handle, SealCost::Unknown);
             }
         }
-        // The release of the lock reports a block's first change to the sender, and publishes any growth of the log.
+        // The release of the lock reports a changeset's first change to the sender, and publishes any growth of the log.
         *self.encoder.has_changed |= was_empty || self.log.bytes() != bytes_before;
     }
 
     /// Raises the cost of the next seal if a listed entry is a large collection.
     fn raise_seal_cost(&mut self, handle: Handle, cost: SealCost) {
-        // A string is shared with the block, so its length costs no time.
+        // A string is shared with the changeset, so its length costs no time.
         if let Some(value) = self.encoder.table.object_value(handle)
             && !matches!(value, Value::Str(_))
             && value.heap_bytes() >= LONG_VALUE_BYTES
@@ -94,7 +94,7 @@ impl LogWriter<'_> {
         }
         let key = self.encoder.table.key(handle);
         let slot = self.encoder.table.slot(handle);
-        // A key that is encoded at the end of the block needs no record: it includes its access statistics.
+        // A key that is encoded at the end of the changeset needs no record: it includes its access statistics.
         if key.len() <= INLINE_KEY_MAX && self.log.has_slot(slot) && !self.log.lists(key) {
             *self.encoder.has_changed = true;
             self.put_expiry(slot, handle);
@@ -127,7 +127,7 @@ impl LogWriter<'_> {
             // The replica has the key, unless it is listed as a whole.
             Edit::Expiry if self.has_tracker(handle) || !self.log.lists(key) => self.put_expiry(slot, handle),
             Edit::Range(offset, length) if self.is_patched(handle, length) => {
-                // The replica gets a listed string only at the end of the block, and could not patch it before.
+                // The replica gets a listed string only at the end of the changeset, and could not patch it before.
                 if !self.log.lists(key) {
                     self.put_patches(slot, key, handle, offset..offset + length);
                 }
@@ -140,7 +140,7 @@ impl LogWriter<'_> {
 
     /// Whether an entry is encoded whenever it changes.
     fn is_short(&self, slot: LocalSlot, handle: Handle) -> bool {
-        let is_hot = || self.log.last_change(slot) == Some(self.log.open_block);
+        let is_hot = || self.log.last_change(slot) == Some(self.log.open_changeset);
         let cell = self.encoder.table.arena.cell(handle);
         let length = match entry::kind(cell) {
             EntryKind::Inline | EntryKind::Packed => entry::size(cell),
@@ -193,7 +193,7 @@ impl LogWriter<'_> {
         }
     }
 
-    /// Starts to track the elements of a collection before its first edit in the open block, so that only they are
+    /// Starts to track the elements of a collection before its first edit in the open changeset, so that only they are
     /// sent. The entry must have an object.
     pub(crate) fn track_edit(&mut self, key: &Key<'_>, handle: Handle) {
         if !self.log.has_slot(key.hashed.slot) {
@@ -222,7 +222,7 @@ impl LogWriter<'_> {
         self.encoder.with_object(&key, 0, |value| value.stop_tracking(Tracker::Log));
     }
 
-    /// Sends a key as a whole in the next block, if its slot is logged.
+    /// Sends a key as a whole in the next changeset, if its slot is logged.
     pub(crate) fn add_whole_key(&mut self, key: &Key<'_>) {
         if !self.log.has_slot(key.hashed.slot) {
             return;
@@ -236,39 +236,39 @@ impl LogWriter<'_> {
         }
     }
 
-    /// Drops all blocks and the listed keys with their trackers. Every replica must copy its slots again.
-    pub(super) fn drop_blocks(&mut self) {
+    /// Drops all changesets and the listed keys with their trackers. Every replica must copy its slots again.
+    pub(super) fn drop_changesets(&mut self) {
         for name in self.log.take_listed() {
             self.stop_tracker(&name);
         }
-        self.log.drop_blocks();
+        self.log.drop_changesets();
         *self.encoder.has_changed = true;
     }
 
-    /// Seals the open block, and keeps about `sealed_bytes_max` of sealed blocks. `None` if nothing has changed.
-    pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Option<Arc<Block>> {
-        if self.log.is_open_block_empty() {
+    /// Seals the open changeset, and keeps about `sealed_bytes_max` of sealed changesets. `None` if nothing has changed.
+    pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Option<Arc<Changeset>> {
+        if self.log.is_open_changeset_empty() {
             return None;
         }
-        let is_bounded = self.log.unit_blocks < UNIT_STEPS_MAX;
+        let is_bounded = self.log.batch_changesets < BATCH_STEPS_MAX;
         let end = if is_bounded { self.log.unsealed_bytes() + STEP_BYTES } else { usize::MAX };
         let mut listed = self.log.take_listed().into_iter();
         while self.log.unsealed_bytes() < end
             && let Some(name) = listed.next()
         {
             self.record_listed(&self.encoder.table.shard_map.key(&name));
-            // A full block is dropped only if more keys would follow in it. A bounded step ends before that.
+            // A full changeset is dropped only if more keys would follow in it. A bounded step ends before that.
             let is_last = is_bounded || listed.len() == 0;
-            if self.log.unsealed_bytes() > BLOCK_BYTES_MAX || !is_last && self.log.is_full() {
+            if self.log.unsealed_bytes() > CHANGESET_BYTES_MAX || !is_last && self.log.is_full() {
                 for name in listed {
                     self.stop_tracker(&name);
                 }
-                self.drop_blocks();
+                self.drop_changesets();
                 return None;
             }
         }
         *self.encoder.has_changed = true;
-        // With keys left over, the block does not end its unit, and replicas wait for the next one.
+        // With keys left over, the changeset does not end its atomic batch, and replicas wait for the next one.
         for name in listed {
             self.log.list(&name);
         }
@@ -308,7 +308,7 @@ impl LogWriter<'_> {
     }
 
     /// Stops tracking the edits of the lists that wait for the next seal, so that it sends their whole values. The
-    /// edits would apply only to replicas that have the last sealed block, not to one that has just received a copy.
+    /// edits would apply only to replicas that have the last sealed changeset, not to one that has just received a copy.
     pub(super) fn stop_list_trackers(&mut self) {
         for name in self.log.take_listed() {
             let key = self.encoder.table.shard_map.key(&name);

@@ -27,7 +27,7 @@ use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::transfer::digest::EntryDigest;
 use crate::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_DB};
-use crate::transfer::log::{SealCost, UNIT_BYTES_MAX};
+use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
 use crate::transfer::record::Record;
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::Value;
@@ -47,8 +47,8 @@ const TRACKED_COLLECTIONS_MAX: usize = 256;
 /// Beyond that, only collections are tracked that have changed during the migration, up to this number in all. Otherwise
 /// a busy queue among many large collections would be sent again and again.
 const TRACKED_CHANGING_MAX: usize = 4096;
-/// Most bytes of strings that are left to the log. It is dropped if they and the writes of clients fill a unit.
-const DEFERRED_BYTES_MAX: usize = UNIT_BYTES_MAX / 2;
+/// Most bytes of strings that are left to the log. It is dropped if they and the writes of clients fill an atomic batch.
+const DEFERRED_BYTES_MAX: usize = ATOMIC_BATCH_BYTES_MAX / 2;
 /// Changed elements of a large collection from which they are sent during the scan. Tracking holds many more.
 const DELTA_MIN_ELEMENTS: usize = 256;
 /// Keys that a scan leaves out because the target has them. Each takes 9 to 18 bytes.
@@ -378,7 +378,7 @@ impl SlotExport {
     }
 
     /// Sends the last changes of a shard's slots for a replica, and then logs their changes. Returns the first
-    /// block with them. `None` if there is still much to send or to seal, or if a script has reserved the shard.
+    /// changeset with them. `None` if there is still much to send or to seal, or if a script has reserved the shard.
     pub fn hand_to_log(
         &mut self,
         keyspace: &Keyspace,
@@ -408,8 +408,8 @@ impl SlotExport {
         db.observers_mut().close_dirty_keys(set);
         self.dirty_keys.remove(at);
         self.next_shard = 0;
-        // The copy has all changes until now, so they must not be in the same block as the next ones.
-        while shard.seal().is_some_and(|block| !block.ends_unit) {}
+        // The copy has all changes until now, so they must not be in the same changeset as the next ones.
+        while shard.seal().is_some_and(|changeset| !changeset.ends_batch) {}
         let first = shard.log_slots(&slots);
         let deferred = self.deferred.iter().map(|name| keyspace.map_of(self.database).key(name));
         for key in deferred.filter(|key| key.shard == number) {

@@ -1,12 +1,12 @@
 //! The replication log of one database in one shard.
 //!
 //! Small changes are encoded at once, in order. Long values and edited collections are only listed by name. They
-//! are encoded when the block is sealed, in the state that they have then, so a value that changes often is sent
+//! are encoded when the changeset is sealed, in the state that they have then, so a value that changes often is sent
 //! once.
 //!
 //! Each of the databases 1 to 15 of a cluster has one shard, and so one log for transactions over any of its keys.
 //!
-//! The log is bounded. A replica that needs blocks beyond the bounds must copy its slots again. Writes never wait.
+//! The log is bounded. A replica that needs changesets beyond the bounds must copy its slots again. Writes never wait.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use bytes::Bytes;
 
 use crate::cpu;
 use crate::local_slot::LocalSlot;
-use crate::transfer::block::{Block, Segment, filtered, put_frame};
+use crate::transfer::changeset::{Changeset, Segment, filtered, put_frame};
 use crate::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
 use crate::transfer::record::{PART_BYTES, Record};
 use crate::transfer::send_buffer::{Piece, SendBuffer};
 use larder_base::slot::Slot;
 
-/// Length of the open block from which the log is dropped: a replica could not hold the unit. A single change may
+/// Length of the open changeset from which the log is dropped: a replica could not hold the atomic batch. A single change may
 /// be longer.
-pub(crate) const UNIT_BYTES_MAX: usize = 64 << 20;
-/// Larger buffers are not kept for the next block.
+pub(crate) const ATOMIC_BATCH_BYTES_MAX: usize = 64 << 20;
+/// Larger buffers are not kept for the next changeset.
 const RETAINED_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a node. Otherwise
 /// each short delay of a replica would make a full node evict keys, although its data does not grow.
 const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
 /// Marks a slot that no other node replicates.
 const NOT_LOGGED: u64 = u64::MAX;
-/// Added to the block before a slot's first logged change, until that change.
+/// Added to the changeset before a slot's first logged change, until that change.
 const UNCHANGED: u64 = 1 << 63;
 
-/// Expected time to seal the open block, which encodes the keys whose encoding was deferred.
+/// Expected time to seal the open changeset, which encodes the keys whose encoding was deferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SealCost {
     #[default]
@@ -50,43 +50,43 @@ pub enum SealCost {
 #[derive(Debug)]
 pub(crate) struct ReplicationLog {
     shard: usize,
-    /// For each slot of the shard, the block with its last change, or [`NOT_LOGGED`].
+    /// For each slot of the shard, the changeset with its last change, or [`NOT_LOGGED`].
     slots: Vec<u64>,
-    /// Number of the block that takes the present changes. It grows by one whenever a block is sealed.
-    pub(crate) open_block: u64,
-    /// Encoded changes of the open block.
+    /// Number of the changeset that takes the present changes. It grows by one whenever a changeset is sealed.
+    pub(crate) open_changeset: u64,
+    /// Encoded changes of the open changeset.
     pub(super) records: Vec<u8>,
-    /// The changes before `records`. There are none except while the block is being sealed.
+    /// The changes before `records`. There are none except while the changeset is being sealed.
     segments: Vec<Segment>,
     segment_bytes: usize,
-    /// Keys that are encoded when the block is sealed. Every collection with a tracker of the log is listed here.
+    /// Keys that are encoded when the changeset is sealed. Every collection with a tracker of the log is listed here.
     listed: HashSet<Box<[u8]>, RandomState>,
     listed_bytes: usize,
     pub(super) seal_cost: SealCost,
-    /// Sealed blocks since the last one that ended a unit.
-    pub(super) unit_blocks: usize,
-    sealed: VecDeque<Arc<Block>>,
+    /// Sealed changesets since the last one that ended an atomic batch.
+    pub(super) batch_changesets: usize,
+    sealed: VecDeque<Arc<Changeset>>,
     sealed_bytes: usize,
     /// The part of `sealed_bytes` that is shared with values of the store.
     shared_bytes: usize,
-    /// Upper bound of the longest sealed block. It is no part of the backlog, so any value can be replicated.
+    /// Upper bound of the longest sealed changeset. It is no part of the backlog, so any value can be replicated.
     longest_bytes: usize,
 }
 
 impl ReplicationLog {
     /// A log for a shard with this number of slots, none of which is logged.
-    pub(super) fn new(shard: usize, slots: usize, first_block: u64) -> Self {
+    pub(super) fn new(shard: usize, slots: usize, first_changeset: u64) -> Self {
         Self {
             shard,
             slots: vec![NOT_LOGGED; slots],
-            open_block: first_block,
+            open_changeset: first_changeset,
             records: Vec::new(),
             segments: Vec::new(),
             segment_bytes: 0,
             listed: HashSet::default(),
             listed_bytes: 0,
             seal_cost: SealCost::Low,
-            unit_blocks: 0,
+            batch_changesets: 0,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
             shared_bytes: 0,
@@ -100,17 +100,20 @@ impl ReplicationLog {
         self.last_change(slot).is_some()
     }
 
-    /// Number of the block with the last change of a slot; `None` if the slot is not logged.
+    /// Number of the changeset with the last change of a slot; `None` if the slot is not logged.
     pub(super) fn last_change(&self, slot: LocalSlot) -> Option<u64> {
-        self.slots.get(slot.index()).filter(|block| **block != NOT_LOGGED).map(|block| block & !UNCHANGED)
+        self.slots
+            .get(slot.index())
+            .filter(|changeset| **changeset != NOT_LOGGED)
+            .map(|changeset| changeset & !UNCHANGED)
     }
 
     /// As [`Self::last_change`], but also `None` if the slot has not changed since its log began.
     pub(super) fn last_logged_change(&self, slot: LocalSlot) -> Option<u64> {
-        self.slots.get(slot.index()).copied().filter(|&block| block < UNCHANGED)
+        self.slots.get(slot.index()).copied().filter(|&changeset| changeset < UNCHANGED)
     }
 
-    /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
+    /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open changeset.
     #[inline]
     pub(crate) fn prefetch(&self, slot: LocalSlot) {
         if let Some(slot) = self.slots.get(slot.index()) {
@@ -124,14 +127,14 @@ impl ReplicationLog {
     /// Records that a logged slot changes.
     pub(super) fn mark_changed(&mut self, slot: LocalSlot) {
         debug_assert!(self.has_slot(slot), "the mark would add the slot to the log");
-        self.slots[slot.index()] = self.open_block;
+        self.slots[slot.index()] = self.open_changeset;
     }
 
     /// Logs the changes of a slot from now on.
     pub(super) fn add_slot(&mut self, slot: LocalSlot) {
         // A slot with another replica keeps its last change, for which replies may still wait.
         if !self.has_slot(slot) {
-            self.slots[slot.index()] = UNCHANGED | (self.open_block - 1);
+            self.slots[slot.index()] = UNCHANGED | (self.open_changeset - 1);
         }
     }
 
@@ -142,11 +145,11 @@ impl ReplicationLog {
 
     /// Whether no slot is logged.
     pub(super) fn is_unused(&self) -> bool {
-        self.slots.iter().all(|&block| block == NOT_LOGGED)
+        self.slots.iter().all(|&changeset| changeset == NOT_LOGGED)
     }
 
-    /// Whether there are no changes since the last block was sealed.
-    pub(super) fn is_open_block_empty(&self) -> bool {
+    /// Whether there are no changes since the last changeset was sealed.
+    pub(super) fn is_open_changeset_empty(&self) -> bool {
         self.records.is_empty() && self.listed.is_empty()
     }
 
@@ -155,9 +158,9 @@ impl ReplicationLog {
         self.segment_bytes + self.records.len()
     }
 
-    /// Whether the open block has no room for another change.
+    /// Whether the open changeset has no room for another change.
     pub(super) fn is_full(&self) -> bool {
-        self.unsealed_bytes() + self.listed_bytes >= UNIT_BYTES_MAX
+        self.unsealed_bytes() + self.listed_bytes >= ATOMIC_BATCH_BYTES_MAX
     }
 
     /// Memory of the log that counts towards `maxmemory`, in bytes.
@@ -166,14 +169,14 @@ impl ReplicationLog {
         self.slots.capacity() * size_of::<u64>() + self.buffer_bytes().saturating_sub(uncounted_bytes)
     }
 
-    /// Memory of the changes in bytes. It excludes one block's worth of strings that are shared with the keyspace,
+    /// Memory of the changes in bytes. It excludes one changeset's worth of strings that are shared with the keyspace,
     /// because counting them twice would evict keys. Further ones count: they may have been overwritten since.
     pub(super) fn buffer_bytes(&self) -> usize {
         let sealed_bytes = self.sealed_bytes - self.shared_bytes.min(self.longest_bytes);
         self.records.capacity() + self.listed_bytes + sealed_bytes
     }
 
-    /// Bytes of the sealed blocks, without the longest one.
+    /// Bytes of the sealed changesets, without the longest one.
     pub(super) fn backlog_bytes(&self) -> usize {
         self.sealed_bytes.saturating_sub(self.longest_bytes)
     }
@@ -186,19 +189,19 @@ impl ReplicationLog {
         if let Some(kept) = filtered(records, is_logged) {
             *records = kept;
         }
-        for block in sealed.iter_mut() {
-            *block = Arc::new(block.filtered(is_logged));
+        for changeset in sealed.iter_mut() {
+            *changeset = Arc::new(changeset.filtered(is_logged));
         }
-        self.sealed_bytes = sealed.iter().map(|block| block.bytes()).sum();
-        self.shared_bytes = sealed.iter().map(|block| block.shared_bytes()).sum();
+        self.sealed_bytes = sealed.iter().map(|changeset| changeset.bytes()).sum();
+        self.shared_bytes = sealed.iter().map(|changeset| changeset.shared_bytes()).sum();
     }
 
-    /// Whether a key is encoded when the block is sealed.
+    /// Whether a key is encoded when the changeset is sealed.
     pub(super) fn lists(&self, key: &[u8]) -> bool {
         self.listed.contains(key)
     }
 
-    /// Lists a key, to be encoded when the block is sealed.
+    /// Lists a key, to be encoded when the changeset is sealed.
     pub(super) fn list(&mut self, key: &[u8]) {
         if !self.listed.contains(key) {
             self.listed_bytes += key.len() + KEY_OVERHEAD_BYTES;
@@ -212,7 +215,7 @@ impl ReplicationLog {
         std::mem::take(&mut self.listed).into_iter().collect()
     }
 
-    /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must seal or drop the block
+    /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must seal or drop the changeset
     /// before it releases the shard's lock.
     pub(super) fn put_listed(&mut self, slot: LocalSlot, records: SendBuffer) {
         for piece in records.into_pieces() {
@@ -235,34 +238,34 @@ impl ReplicationLog {
         }
     }
 
-    /// Seals the open block, and drops the oldest blocks beyond `sealed_bytes_max`.
-    pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Block> {
-        let ends_unit = self.listed.is_empty();
+    /// Seals the open changeset, and drops the oldest changesets beyond `sealed_bytes_max`.
+    pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Changeset> {
+        let ends_batch = self.listed.is_empty();
         let mut segments = std::mem::take(&mut self.segments);
         if !self.records.is_empty() {
             segments.reserve_exact(1);
             segments.push(Segment::Frames(self.take_records()));
         }
-        // `blocks_from` finds a block by its distance from the end.
-        debug_assert!(self.sealed.back().is_none_or(|last| last.number + 1 == self.open_block));
-        let block = Arc::new(Block { number: self.open_block, segments, ends_unit });
-        self.open_block += 1;
+        // `changesets_from` finds a changeset by its distance from the end.
+        debug_assert!(self.sealed.back().is_none_or(|last| last.number + 1 == self.open_changeset));
+        let changeset = Arc::new(Changeset { number: self.open_changeset, segments, ends_batch });
+        self.open_changeset += 1;
         self.segment_bytes = 0;
-        self.seal_cost = if ends_unit { SealCost::Low } else { self.seal_cost };
-        self.unit_blocks = if ends_unit { 0 } else { self.unit_blocks + 1 };
-        self.sealed_bytes += block.bytes();
-        self.shared_bytes += block.shared_bytes();
-        self.longest_bytes = self.longest_bytes.max(block.bytes());
-        self.sealed.push_back(Arc::clone(&block));
-        // The new block always stays, or a replica that has kept up would lose its copies, too.
+        self.seal_cost = if ends_batch { SealCost::Low } else { self.seal_cost };
+        self.batch_changesets = if ends_batch { 0 } else { self.batch_changesets + 1 };
+        self.sealed_bytes += changeset.bytes();
+        self.shared_bytes += changeset.shared_bytes();
+        self.longest_bytes = self.longest_bytes.max(changeset.bytes());
+        self.sealed.push_back(Arc::clone(&changeset));
+        // The new changeset always stays, or a replica that has kept up would lose its copies, too.
         while self.backlog_bytes() > sealed_bytes_max && self.sealed.len() > 1 {
-            self.drop_oldest_block();
+            self.drop_oldest_changeset();
         }
-        block
+        changeset
     }
 
     fn take_records(&mut self) -> Bytes {
-        // A large buffer goes with its block, which saves the copy. A small one is reused without growing again.
+        // A large buffer goes with its changeset, which saves the copy. A small one is reused without growing again.
         if self.records.capacity() > RETAINED_BYTES_MAX {
             let mut records = std::mem::take(&mut self.records);
             records.shrink_to_fit();
@@ -273,34 +276,34 @@ impl ReplicationLog {
         records
     }
 
-    fn drop_oldest_block(&mut self) {
-        if let Some(block) = self.sealed.pop_front() {
-            self.sealed_bytes -= block.bytes();
-            self.shared_bytes -= block.shared_bytes();
-            // The longest block may be gone. A bound needs no search among the others.
+    fn drop_oldest_changeset(&mut self) {
+        if let Some(changeset) = self.sealed.pop_front() {
+            self.sealed_bytes -= changeset.bytes();
+            self.shared_bytes -= changeset.shared_bytes();
+            // The longest changeset may be gone. A bound needs no search among the others.
             self.longest_bytes = self.longest_bytes.min(self.sealed_bytes);
         }
     }
 
-    /// The sealed blocks from `number` on; `None` if some are no longer there.
-    pub(super) fn blocks_from(&self, number: u64) -> Option<Vec<Arc<Block>>> {
-        let wanted = usize::try_from(self.open_block.checked_sub(number)?).ok()?;
+    /// The sealed changesets from `number` on; `None` if some are no longer there.
+    pub(super) fn changesets_from(&self, number: u64) -> Option<Vec<Arc<Changeset>>> {
+        let wanted = usize::try_from(self.open_changeset.checked_sub(number)?).ok()?;
         let first = self.sealed.len().checked_sub(wanted)?;
         Some(self.sealed.range(first..).cloned().collect())
     }
 
-    /// Drops the sealed blocks before `number`. Returns whether there were any.
-    pub(super) fn release_blocks(&mut self, number: u64) -> bool {
+    /// Drops the sealed changesets before `number`. Returns whether there were any.
+    pub(super) fn release_changesets(&mut self, number: u64) -> bool {
         let before = self.sealed.len();
-        while self.sealed.front().is_some_and(|block| block.number < number) {
-            self.drop_oldest_block();
+        while self.sealed.front().is_some_and(|changeset| changeset.number < number) {
+            self.drop_oldest_changeset();
         }
         self.sealed.len() < before
     }
 
     /// Drops all changes, so that every replica must copy its slots again. The caller must have taken the listed
     /// keys.
-    pub(crate) fn drop_blocks(&mut self) {
+    pub(crate) fn drop_changesets(&mut self) {
         self.clear_listed();
         self.records = Vec::new();
         self.segments = Vec::new();
@@ -309,9 +312,9 @@ impl ReplicationLog {
         self.sealed_bytes = 0;
         self.shared_bytes = 0;
         self.longest_bytes = 0;
-        self.unit_blocks = 0;
-        // The number is skipped, so even a replica that had all sealed blocks notices the loss.
-        self.open_block += 1;
+        self.batch_changesets = 0;
+        // The number is skipped, so even a replica that had all sealed changesets notices the loss.
+        self.open_changeset += 1;
     }
 
     fn clear_listed(&mut self) {
@@ -324,7 +327,7 @@ impl ReplicationLog {
     /// [`ShardMap::slot_at`](crate::key::ShardMap::slot_at).
     pub(crate) fn record_flush(&mut self, slot_at: impl Fn(usize, LocalSlot) -> Option<Slot>) {
         self.clear_listed();
-        // The flush would undo the changes of the open block, so replicas need none of them.
+        // The flush would undo the changes of the open changeset, so replicas need none of them.
         self.records.clear();
         for local in (0..self.slots.len()).map(LocalSlot::from_index) {
             if let Some(slot) = slot_at(self.shard, local) {
@@ -336,7 +339,7 @@ impl ReplicationLog {
     /// Records that a slot has lost all its keys, if it is logged.
     pub(crate) fn record_clear(&mut self, local: LocalSlot, slot: Slot) {
         if self.has_slot(local) {
-            self.slots[local.index()] = self.open_block;
+            self.slots[local.index()] = self.open_changeset;
             put_frame(local, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
         }
     }

@@ -8,23 +8,23 @@
 //!
 //! export       the copy at the source: scan and dirty keys
 //! dirty_keys   keys that changed during a copy and must be sent again
-//! import       applies records to hidden slots at the target
+//! incoming     applies records to hidden slots at the target
 //! slots        hides, shows and purges whole slots
 //!
 //! log          the changes of one database in one shard, in order
 //! changes      from the changes of a database to the records of its log
-//! block        a part of the log that replicas apply as a whole
+//! changeset    a part of the log that replicas apply as a whole
 //! shard_log    a shard's interface to its log, for commands and for the crate `peer`
 //! digest       digests of entries, by which a primary and a replica compare their copies
 //! ```
 
-pub mod block;
 pub(super) mod changes;
+pub mod changeset;
 pub mod digest;
 pub mod dirty_keys;
 pub(crate) mod encode;
 pub mod export;
-pub mod import;
+pub mod incoming;
 pub mod log;
 pub mod record;
 pub mod send_buffer;

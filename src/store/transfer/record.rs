@@ -136,7 +136,7 @@ pub struct EntryMeta {
     pub access_clock: u16,
 }
 
-/// A unit of the stream to another node, which applies each as a whole.
+/// An item of the stream to another node, which applies each as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
     /// The complete entry of a key.

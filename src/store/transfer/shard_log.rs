@@ -1,8 +1,8 @@
 //! A shard's interface to its replication log, for commands and for the crate `peer`.
 //!
-//! A block ends between two commands, because it is sealed under the shard's lock. All keys of a command,
+//! A changeset ends between two commands, because it is sealed under the shard's lock. All keys of a command,
 //! transaction or script are in one shard, so replicas never show half of its changes. A script that does not hold
-//! the lock all the time reserves the shard ([`Keyspace::reserved_shards`]), and no block may be sealed until its
+//! the lock all the time reserves the shard ([`Keyspace::reserved_shards`]), and no changeset may be sealed until its
 //! end.
 //!
 //! [`Keyspace::reserved_shards`]: crate::keyspace::Keyspace::reserved_shards
@@ -14,7 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
 use crate::local_slot::LocalSlot;
 use crate::shard::Shard;
-use crate::transfer::block::Block;
+use crate::transfer::changeset::Changeset;
 use crate::transfer::dirty_keys::MIGRATION_DB;
 use crate::transfer::log::{ReplicationLog, SealCost};
 
@@ -25,7 +25,7 @@ const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 const BACKLOG_BYTES_MAX: u64 = 256 << 20;
 
 impl Keyspace {
-    /// Bound of the backlog: the sealed blocks of all shards that some replica has not applied.
+    /// Bound of the backlog: the sealed changesets of all shards that some replica has not applied.
     pub fn backlog_bytes_max(&self) -> usize {
         let limit_bytes = Some(self.limit_bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX);
         (limit_bytes / BACKLOG_SHARE).clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX) as usize
@@ -33,17 +33,18 @@ impl Keyspace {
 }
 
 impl ShardGuard<'_> {
-    /// Logs the changes of slots from now on. Returns the first block with them: a new
+    /// Logs the changes of slots from now on. Returns the first changeset with them: a new
     /// replica has all earlier ones. Call it again for each further replica of a slot.
     pub fn log_slots(&mut self, slots: &[LocalSlot]) -> u64 {
         let number = self.number();
-        let first_block = self.next_block;
+        let first_changeset = self.next_changeset;
         let slot_count = self.keyspace.shard_map().of_shard(number).slots_per_shard();
         self.has_log = true;
         let db = self.db(MIGRATION_DB);
         let log = &mut db.observers_mut().activate().log;
-        let log = log.get_or_insert_with(|| Box::new(ReplicationLog::new(number, slot_count, first_block)));
-        let open_block = log.open_block;
+        let log =
+            log.get_or_insert_with(|| Box::new(ReplicationLog::new(number, slot_count, first_changeset)));
+        let open_changeset = log.open_changeset;
         let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
         log.drop_unlogged_changes();
         for &slot in slots {
@@ -52,12 +53,12 @@ impl ShardGuard<'_> {
         if has_other_replica && let Some(mut writer) = db.log_writer() {
             writer.stop_list_trackers();
         }
-        open_block
+        open_changeset
     }
 
-    /// Seals the open block. `None` if nothing has changed since the last one. If the block does not end a unit,
+    /// Seals the open changeset. `None` if nothing has changed since the last one. If the changeset does not end an atomic batch,
     /// call this again after a short release of the lock. The caller must skip reserved shards.
-    pub fn seal(&mut self) -> Option<Arc<Block>> {
+    pub fn seal(&mut self) -> Option<Arc<Changeset>> {
         let bytes_max = self.keyspace.backlog_bytes_max();
         self.existing_db_mut(MIGRATION_DB)?.log_writer()?.seal(bytes_max)
     }
@@ -78,31 +79,31 @@ impl Shard {
         if !writer.log.is_unused() {
             return;
         }
-        writer.drop_blocks();
-        let next_block = writer.log.open_block;
+        writer.drop_changesets();
+        let next_changeset = writer.log.open_changeset;
         db.observers_mut().activate().log = None;
         db.observers.release_if_idle();
-        self.next_block = next_block;
+        self.next_changeset = next_changeset;
         self.has_log = false;
     }
 
-    /// Number of the block that has all changes until now; 0 if there were none. `None` if no node replicates a
+    /// Number of the changeset that has all changes until now; 0 if there were none. `None` if no node replicates a
     /// slot of this shard.
     pub fn log_position(&self) -> Option<u64> {
-        self.log().map(|log| log.open_block - u64::from(log.is_open_block_empty()))
+        self.log().map(|log| log.open_changeset - u64::from(log.is_open_changeset_empty()))
     }
 
-    /// Number of the first block that is not sealed; 0 if no node replicates a slot of this shard.
-    pub fn open_block(&self) -> u64 {
-        self.log().map_or(0, |log| log.open_block)
+    /// Number of the first changeset that is not sealed; 0 if no node replicates a slot of this shard.
+    pub fn open_changeset(&self) -> u64 {
+        self.log().map_or(0, |log| log.open_changeset)
     }
 
     /// Expected time of the next [seal](ShardGuard::seal).
     pub fn seal_cost(&self) -> SealCost {
-        self.log().filter(|log| !log.is_open_block_empty()).map_or(SealCost::Low, |log| log.seal_cost)
+        self.log().filter(|log| !log.is_open_changeset_empty()).map_or(SealCost::Low, |log| log.seal_cost)
     }
 
-    /// Number of the block that has the last change of a slot. `None` if no node
+    /// Number of the changeset that has the last change of a slot. `None` if no node
     /// replicates the slot.
     pub fn last_change(&self, slot: LocalSlot) -> Option<u64> {
         self.log()?.last_change(slot)
@@ -113,9 +114,9 @@ impl Shard {
         self.log()?.last_logged_change(slot)
     }
 
-    /// The sealed blocks from `number` on. `None` if some were dropped: the replica must copy its slots again.
-    pub fn blocks_from(&self, number: u64) -> Option<Vec<Arc<Block>>> {
-        self.log()?.blocks_from(number)
+    /// The sealed changesets from `number` on. `None` if some were dropped: the replica must copy its slots again.
+    pub fn changesets_from(&self, number: u64) -> Option<Vec<Arc<Changeset>>> {
+        self.log()?.changesets_from(number)
     }
 
     /// This shard's part of the [backlog](Keyspace::backlog_bytes_max).
@@ -128,19 +129,19 @@ impl Shard {
         self.log().map_or(0, ReplicationLog::buffer_bytes)
     }
 
-    /// Sends a key as a whole in the next block, because a replica has lost it.
+    /// Sends a key as a whole in the next changeset, because a replica has lost it.
     pub fn log_key(&mut self, key: &Key<'_>) {
         if let Some(db) = self.existing_db_mut(MIGRATION_DB) {
             db.log_whole_key(key);
         }
     }
 
-    /// Drops the blocks before a number, which all replicas have applied.
-    pub fn release_blocks(&mut self, before: u64) {
+    /// Drops the changesets before a number, which all replicas have applied.
+    pub fn release_changesets(&mut self, before: u64) {
         let Some(db) = self.existing_db_mut(MIGRATION_DB) else { return };
         let Some(log) = db.observers.log_mut() else { return };
         // A change wakes the sealer, which calls this again. So it would never rest if each call were one.
-        if log.release_blocks(before) {
+        if log.release_changesets(before) {
             db.has_changed = true;
         }
     }

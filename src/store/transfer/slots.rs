@@ -50,7 +50,7 @@ impl<'a> SlotRole<'a> {
         db.observers_mut().toggle_replica(self.slot, slot_count);
         db.table.stubs.set_replica(self.slot, is_replica);
         if db.table.index.slot_len(self.slot) > 0 {
-            db.eviction.queue_rebuild_block = Some(0);
+            db.eviction.queue_rebuild_slab = Some(0);
         }
     }
 

@@ -16,7 +16,7 @@ use crate::transfer::dirty_keys::DirtyKeys;
 /// The purpose of a tracker. A collection has at most one of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tracker {
-    /// The replication log, until it seals its open block.
+    /// The replication log, until it seals its open changeset.
     Log,
     /// A migration or the first copy to a replica, until its end.
     Copy,

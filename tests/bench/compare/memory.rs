@@ -1,6 +1,6 @@
 //! `memory`: bytes per entry in addition to key and value, from the growth of resident memory.
 //!
-//! Hash tables double, so the cost of an entry depends on the number of keys. A plain row therefore has the least and
+//! Hash tables double, so the cost of an entry depends on the number of keys. An ordinary row therefore has the least and
 //! the most over numbers that span more than one doubling. The churn rows overwrite every key ten times with changing
 //! sizes first, which shows the fragmentation of the allocator.
 
@@ -44,7 +44,7 @@ const WORKLOADS: [Workload; 9] = [
     Workload { name: "churn", value_bytes: 8..=100, expiry: Expiry::Never, goal: 24.0 },
     Workload { name: "churn-ttl", value_bytes: 32..=300, expiry: HOUR, goal: 30.0 },
 ];
-/// A plain row measures at every [`COUNT_STEP`] keys within this range.
+/// An ordinary row measures at every [`COUNT_STEP`] keys within this range.
 const COUNTS: RangeInclusive<u64> = 600_000..=1_600_000;
 const COUNT_STEP: usize = 100_000;
 const QUICK_COUNT_STEP: usize = 500_000;
@@ -112,11 +112,11 @@ impl Workload {
             let entries = if quick { CHURN_KEYS / 10 } else { CHURN_KEYS };
             return Ok(vec![churned(system, self, entries)?]);
         }
-        plain(system, self, if quick { QUICK_COUNT_STEP } else { COUNT_STEP })
+        ordinary(system, self, if quick { QUICK_COUNT_STEP } else { COUNT_STEP })
     }
 }
 
-fn plain(system: &System, workload: &Workload, step: usize) -> io::Result<Vec<f64>> {
+fn ordinary(system: &System, workload: &Workload, step: usize) -> io::Result<Vec<f64>> {
     let value = vec![b'v'; *workload.value_bytes.end() as usize];
     let server = Server::start(system, None, value.len())?;
     let mut client = Client::connect(&server)?;

@@ -80,7 +80,7 @@ fn a_conditional_write_waits_for_a_suspended_replica() {
     cluster.signal(replica, "STOP");
     client.limit_reading(REPLY_LIMIT);
     client.send(&["SET", &key, "w"]);
-    assert!(is_ok(client.try_receive().ok()), "a plain write does not wait");
+    assert!(is_ok(client.try_receive().ok()), "an unconditional SET does not wait");
     client.send(&["WAIT", "1", "50"]);
     assert_eq!(client.try_receive().expect("the timeout expires").integer(), 0);
     client.send(&["SET", &key, "x", "XX"]);
@@ -199,7 +199,7 @@ fn a_flush_that_drops_copies_waits_for_a_suspended_replica() {
 }
 
 #[test]
-fn plain_writes_wait_and_a_pipeline_stops_once_the_replica_lags() {
+fn unconditional_sets_wait_and_a_pipeline_stops_once_the_replica_lags() {
     const WRITES: usize = 20_000;
     let (cluster, replica, mut client, key) = start_pair(&[]);
     let mut observer = cluster.connect(1 - replica);
@@ -213,7 +213,7 @@ fn plain_writes_wait_and_a_pipeline_stops_once_the_replica_lags() {
     let has_reply = client.try_receive().is_ok();
     let keys = observer.line("DBSIZE").integer();
     if connected_replicas(&mut observer) == 1 {
-        assert!(!has_reply, "a plain write waits");
+        assert!(!has_reply, "an unconditional SET waits");
         assert!(keys < WRITES as i64, "the pipeline has run to its end");
     }
     cluster.signal(replica, "CONT");

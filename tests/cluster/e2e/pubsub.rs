@@ -23,7 +23,7 @@ const BREATH: Duration = Duration::from_millis(10);
 const GATEWAY_PORT: u16 = 6380;
 
 /// A string or a number as text.
-fn plain(frame: &Frame) -> String {
+fn text_of(frame: &Frame) -> String {
     match frame {
         Frame::Integer(number) => number.to_string(),
         Frame::Null => "nil".to_owned(),
@@ -33,7 +33,7 @@ fn plain(frame: &Frame) -> String {
 
 /// The elements of an array or a push as text.
 fn words(frame: &Frame) -> Vec<String> {
-    frame.items().iter().map(plain).collect()
+    frame.items().iter().map(text_of).collect()
 }
 
 /// A client that has subscribed to one channel or pattern.
@@ -114,7 +114,7 @@ fn every_subscriber_gets_all_messages_in_order() {
                 let wanted = [("direction", direction), ("node", id.as_str()), ("send-buffer-used", "0")];
                 links.items().iter().map(Frame::pairs).any(|fields| {
                     let has = |name: &str, value: &str| {
-                        fields.iter().any(|(field, known)| field.text() == name && plain(known) == value)
+                        fields.iter().any(|(field, known)| field.text() == name && text_of(known) == value)
                     };
                     wanted.iter().all(|(name, value)| has(name, value))
                 })

@@ -1,5 +1,5 @@
 //! Nodes with eight workers and with one replicate each other. They differ in their numbers of shards and of replication
-//! threads, so a block of one node spans several shards of the other, and is applied beside other blocks.
+//! threads, so a changeset of one node spans several shards of the other, and is applied beside other changesets.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;

@@ -176,9 +176,9 @@ fn scripts_get_one_report() {
     let top = |flags: &[&str]| larder(server.address(), &[&["top"], flags].concat());
     wait_until("the key is reported", || top(&["--once"]).stdout.contains(HOSTILE_KEY_SHOWN));
     for report in [top(&["--once"]), top(&[])] {
-        let is_plain = report.stdout.starts_with("health   ok: ") && !report.stdout.contains('\x1b');
+        let is_unstyled = report.stdout.starts_with("health   ok: ") && !report.stdout.contains('\x1b');
         assert!(
-            report.status.success() && is_plain && report.stdout.contains("\nEvents (UTC)\n"),
+            report.status.success() && is_unstyled && report.stdout.contains("\nEvents (UTC)\n"),
             "{}",
             report.all()
         );

@@ -221,8 +221,8 @@ fn a_node_without_keys_of_its_own_overdraws_most_for_the_copy_of_a_database() {
         keyspace.set_limit_bytes(keyspace.counted_bytes() * 100 / percent);
         [
             keyspace.evict_for(0, 0),
-            keyspace.evict_for_import(0, 0),
-            keyspace.evict_for_import(database_shard, 0),
+            keyspace.evict_for_incoming(0, 0),
+            keyspace.evict_for_incoming(database_shard, 0),
         ]
         .map(|outcome| outcome.is_ok())
     };

@@ -8,7 +8,7 @@ use larder::peer::node::Node;
 use larder::peer::replication::anti_entropy::KeySampler;
 use larder::store::db::{Db, ExpiryUpdate, NewString};
 use larder::store::key::Key;
-use larder::store::transfer::block::BlockReader;
+use larder::store::transfer::changeset::ChangesetReader;
 use larder::store::transfer::digest::SlotChecksum;
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -118,8 +118,8 @@ impl Database {
         let keyspace = &self.primary.hub().keyspace;
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(self.slot));
         let mut bytes = 0;
-        while let Some(block) = shard.seal() {
-            BlockReader::new(block).read(Some, |_, record| {
+        while let Some(changeset) = shard.seal() {
+            ChangesetReader::new(changeset).read(Some, |_, record| {
                 bytes += record.len();
                 true
             });
@@ -197,7 +197,7 @@ fn a_replica_never_offers_a_part_of_a_long_transaction() {
         for letter in ["a", "b"] {
             database.send("MULTI");
             for number in 0..KEYS {
-                // Short values are encoded at once, and long ones in later blocks.
+                // Short values are encoded at once, and long ones in later changesets.
                 database.send(&format!("SET key{number} {}", letter.repeat(1 + number % 2 * 30_000)));
             }
             database.send("EXEC");

@@ -60,7 +60,7 @@ fn a_flush_on_the_target_waits_for_the_end_of_the_migration() {
     let (nodes, _) = cluster(2);
     let mut arrived = SlotSet::default();
     arrived.insert(slot_of(key_of(&nodes[1]).as_bytes()));
-    all_wait(&nodes[0], |is_near| nodes[0].hub.cluster.router.set_importing(&arrived, is_near));
+    all_wait(&nodes[0], |is_near| nodes[0].hub.cluster.router.set_arriving(&arrived, is_near));
 }
 
 #[test]

@@ -51,12 +51,12 @@ fn encode_refusal(refusal: Refusal) -> Vec<u8> {
 struct NoCipher;
 
 impl LinkCipher for NoCipher {
-    fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> io::Result<usize> {
-        output.write(plain)
+    fn encrypt(&mut self, plaintext: &[u8], output: &mut Vec<u8>) -> io::Result<usize> {
+        output.write(plaintext)
     }
 
-    fn decrypt(&mut self, input: &[u8], plain: &mut Vec<u8>) -> io::Result<usize> {
-        plain.write(input)
+    fn decrypt(&mut self, input: &[u8], plaintext: &mut Vec<u8>) -> io::Result<usize> {
+        plaintext.write(input)
     }
 
     fn follow_secrets(&mut self, _: &mut Context<'_>, _: &mut Vec<u8>) -> io::Result<()> {
@@ -456,11 +456,11 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
         assert_eq!(reply, expected, "{}", request.escape_ascii());
     };
     let append = |key: &str| encode(&["APPEND", key, "a"]);
-    let mut plain = nodes[0].connect(false);
+    let mut direct = nodes[0].connect(false);
     check(&append(&key), b":1\r\n");
     nodes[0].follow(&Arc::new(without));
     check(&append(&key), &encode_refusal(Refusal::Moved(id(1))));
-    let reply = plain.line(&format!("APPEND {key} b"));
+    let reply = direct.line(&format!("APPEND {key} b"));
     assert!(matches!(&reply, Frame::Error(text) if text.starts_with("MOVED ")), "{reply}");
     nodes[0].follow(&table);
     // The slot is back, but requests behind the refused one must not run before it.
@@ -468,7 +468,7 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
         check(&append(&key), &encode_refusal(Refusal::SlotNotServed));
     }
     check(&append(&other), b":1\r\n");
-    plain.check(&format!("APPEND {key} d"), "2");
+    direct.check(&format!("APPEND {key} d"), "2");
     let mut acknowledgement = Vec::new();
     LinkMessage::AcknowledgeRefusals.encode_into(&mut acknowledgement);
     check(&acknowledgement, b"+OK\r\n");

@@ -85,9 +85,9 @@ fn send(from: &mut Link, to: &mut Link) -> io::Result<()> {
     let mut wire = Vec::new();
     from.cipher.follow_secrets(&mut Context::from_waker(Waker::noop()), &mut wire)?;
     from.cipher.encrypt(b"text", &mut wire)?;
-    let mut plain = Vec::new();
-    assert_eq!(to.cipher.decrypt(&wire, &mut plain)?, wire.len());
-    assert_eq!(plain, b"text");
+    let mut plaintext = Vec::new();
+    assert_eq!(to.cipher.decrypt(&wire, &mut plaintext)?, wire.len());
+    assert_eq!(plaintext, b"text");
     Ok(())
 }
 

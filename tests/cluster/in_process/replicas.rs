@@ -21,7 +21,7 @@ use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::peer::node::Node;
 use larder::peer::replication::anti_entropy;
-use larder::peer::replication::blocks::{BlockPart, put_change};
+use larder::peer::replication::changesets::{ChangesetPart, put_change};
 use larder::peer::replication::receiver::ReplicaReceiver;
 use larder::peer::replication::stream::MESSAGE_BYTES;
 use larder::peer::replication::streams::{ReplicaStreams, UnsealedShards};
@@ -190,7 +190,7 @@ impl Pair {
             cluster_name: String::new(),
         };
         let now_ms = replica.hub().clock.wall_ms();
-        let request = RpcRequest::Blocks { stream, sequence, now_ms, known_missing: 0 };
+        let request = RpcRequest::Changesets { stream, sequence, now_ms, known_missing: 0 };
         replica.receiver().receive(&from, &request, Bytes::from(payload))
     }
 }
@@ -303,10 +303,10 @@ fn invalid_messages_are_counted_and_change_nothing() {
         let mut change = Vec::new();
         put_change(foreign, b"records", &mut change);
         let mut foreign = Vec::new();
-        BlockPart { shard: 0, ends_unit: true, number: 1, changes: &change }.encode_into(&mut foreign);
+        ChangesetPart { shard: 0, ends_batch: true, number: 1, changes: &change }.encode_into(&mut foreign);
         let truncated = foreign[..foreign.len() - 1].to_vec();
         let cases = [
-            (PeerError::MissingBlocks, 1, Vec::new()),
+            (PeerError::MissingChangesets, 1, Vec::new()),
             (PeerError::ForeignSlot, 0, foreign),
             (PeerError::Undecodable, 0, truncated),
         ];
@@ -517,7 +517,7 @@ fn a_copy_ends_with_the_epoch_of_its_primary() {
 
 /// Half of a transaction must not be visible.
 #[test]
-fn a_slot_is_not_served_within_a_unit() {
+fn a_slot_is_not_served_within_an_atomic_batch() {
     let mut copied = Copied::new();
     copied.copy();
     copied.set_in_sync();
@@ -539,7 +539,7 @@ fn a_node_stops_after_its_last_claim() {
     let claim = copied.claim();
     copied.ownership.stop();
     let slots = SlotSet::from_iter([copied.slot]);
-    assert!(claim.begin_unit(&slots).is_none(), "it would leave half of a unit if it failed");
+    assert!(claim.begin_batch(&slots).is_none(), "it would leave half of a batch if it failed");
     run(async {
         tokio::time::pause();
         assert!(timeout(LIMIT, copied.ownership.stopped()).await.is_err());
@@ -549,16 +549,16 @@ fn a_node_stops_after_its_last_claim() {
     });
 }
 
-/// The rest of the unit would bring keys back that the primary has deleted since.
+/// The rest of the atomic batch would bring keys back that the primary has deleted since.
 #[test]
-fn a_copy_waits_for_the_end_of_a_unit() {
+fn a_copy_waits_for_the_end_of_an_atomic_batch() {
     let copied = Copied::new();
     copied.copy();
-    let unit = SlotSet::from_iter([copied.slot]);
+    let batch = SlotSet::from_iter([copied.slot]);
     let claim = copied.claim();
-    assert!(copied.ownership.begin_copies(copied.primary.id, &unit).is_none());
+    assert!(copied.ownership.begin_copies(copied.primary.id, &batch).is_none());
     drop(claim);
-    assert!(copied.ownership.begin_copies(copied.primary.id, &unit).is_some());
+    assert!(copied.ownership.begin_copies(copied.primary.id, &batch).is_some());
 }
 
 #[test]

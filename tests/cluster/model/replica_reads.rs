@@ -98,7 +98,7 @@ pub struct State {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A plain SET, which only `all` makes wait.
+    /// An unconditional SET, which only `all` makes wait.
     Set,
     /// A deletion or a lock.
     Invalidate,

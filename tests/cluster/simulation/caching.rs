@@ -210,8 +210,8 @@ pub fn fill_leases_keep_stale_values_out_under_random_faults(seed: u64) {
     assert!(rows.iter().all(|row| row.invalidated > 0), "a row was never invalidated");
 }
 
-/// The check finds the race of plain cache-aside, which needs no fault.
-pub fn plain_cache_aside_serves_stale_values(seed: u64) {
+/// The check finds the race of basic cache-aside, which needs no fault.
+pub fn basic_cache_aside_serves_stale_values(seed: u64) {
     let mut world = world_with(seed, Pattern::CacheAside);
     world.wait(TROUBLE_MS, "a read is stale", |world| {
         world.applications.as_ref().is_some_and(|applications| !applications.stale_reads.is_empty())

@@ -111,8 +111,8 @@ impl Seen {
         let hub = primary.hub();
         let shard_map = primary.hub().keyspace.shard_map();
         let shard = shard_map.shard_of(slot);
-        let block = hub.keyspace.lock(shard).last_change(shard_map.slot_in_shard(slot)).unwrap_or(0);
-        let mut writes = vec![WritePosition { slot: Some(slot), shard: shard as u8, block }];
+        let changeset = hub.keyspace.lock(shard).last_change(shard_map.slot_in_shard(slot)).unwrap_or(0);
+        let mut writes = vec![WritePosition { slot: Some(slot), shard: shard as u8, changeset }];
         hub.replication.drop_applied(&mut writes);
         if hub.replication.is_active() && !writes.is_empty() {
             return None;

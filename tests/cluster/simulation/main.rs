@@ -533,7 +533,7 @@ const SCRIPTS: &[Script] = &[
     script!(bootstrap::three_nodes_form_a_cluster_in_time, 6),
     script!(bootstrap::two_halves_create_no_cluster_while_separated, 2),
     script!(caching::fill_leases_keep_stale_values_out_under_random_faults, 3),
-    script!(caching::plain_cache_aside_serves_stale_values, 1),
+    script!(caching::basic_cache_aside_serves_stale_values, 1),
     script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
     script!(databases::databases_keep_their_transactions_under_random_faults, 4),
     script!(databases::the_first_write_of_a_database_survives_its_owner, 3),

@@ -255,9 +255,9 @@ pub const PLACES: Family = Family {
         (10, "GEODIST {key} {place} {place} {unitoption}"),
         (8, "GEOHASH {key} {place} {place}"),
         (8, "GEOPOS {key} {place} {place}"),
-        (14, "GEOSEARCH {key} FROMMEMBER {place} {geoshape} {geooptions}"),
-        (14, "GEOSEARCH {key} FROMLONLAT {longitude} {latitude} {geoshape} {geooptions}"),
-        (8, "GEOSEARCHSTORE {key} {key} FROMMEMBER {place} {geoshape} {geostoreoptions}"),
+        (14, "GEOSEARCH {key} FROMMEMBER {place} {georegion} {geooptions}"),
+        (14, "GEOSEARCH {key} FROMLONLAT {longitude} {latitude} {georegion} {geooptions}"),
+        (8, "GEOSEARCHSTORE {key} {key} FROMMEMBER {place} {georegion} {geostoreoptions}"),
         (8, "GEORADIUS {key} {longitude} {latitude} {radius} {unit} {geooptions}"),
         (8, "GEORADIUSBYMEMBER {key} {place} {radius} {unit} {geooptions}"),
         (4, "GEORADIUS_RO {key} {longitude} {latitude} {radius} {unit} {geooptions}"),
@@ -360,7 +360,7 @@ pub const CHOICES: &[(&str, &[&str])] = &[
     ("latitude", &["38.115556", "37.502669", "0", "-85", "84.9", "85.06", "x"]),
     ("radius", &["100", "200", "5000", "0", "-1", "x", "1e7"]),
     ("unit", &["km", "m", "mi", "ft", "KM", "parsec"]),
-    ("geoshape", &["BYRADIUS {radius} {unit}", "BYBOX {radius} {radius} {unit}", "BYRADIUS 200 km"]),
+    ("georegion", &["BYRADIUS {radius} {unit}", "BYBOX {radius} {radius} {unit}", "BYRADIUS 200 km"]),
     (
         "id",
         &[

@@ -1,7 +1,7 @@
 //! The fuzz targets. Each one reads arbitrary bytes and panics if a guarantee is violated.
 
 mod acl;
-mod blocks;
+mod changesets;
 mod configuration;
 mod dump;
 mod move_records;
@@ -26,7 +26,7 @@ pub const ALL: &[Target] = &[
     ("peer", peer::run),
     ("text", text::run),
     ("move_records", move_records::run),
-    ("blocks", blocks::run),
+    ("changesets", changesets::run),
     ("reply", reply::run),
     ("voters", voters::run),
     ("dump", dump::run),

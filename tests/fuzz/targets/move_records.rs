@@ -7,7 +7,7 @@ use larder::base::slot::slot_of;
 use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
-use larder::store::transfer::import::SlotImport;
+use larder::store::transfer::incoming::IncomingSlots;
 use larder::store::transfer::record::Record;
 use std::sync::OnceLock;
 
@@ -20,7 +20,7 @@ pub fn run(input: &[u8]) {
     let keyspace = KEYSPACE
         .get_or_init(|| Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS));
     let slots = [slot_of(b""), slot_of(b"a")];
-    let mut arrival = SlotImport::begin(keyspace, &slots);
+    let mut arrival = IncomingSlots::begin(keyspace, &slots);
     let mut rest = input;
     while let Ok((record, length)) = Record::decode(rest) {
         let mut again = Vec::new();
@@ -30,7 +30,7 @@ pub fn run(input: &[u8]) {
     }
     apply(&mut arrival, keyspace, input);
     // The second migration completes what the first one has left.
-    arrival = SlotImport::begin(keyspace, &slots);
+    arrival = IncomingSlots::begin(keyspace, &slots);
     apply(&mut arrival, keyspace, input);
     assert_eq!(keyspace.entries(0), 0, "incoming keys are hidden");
     for slot in slots {
@@ -40,7 +40,7 @@ pub fn run(input: &[u8]) {
     assert_eq!(keyspace.entries(0), 0);
 }
 
-fn apply(arrival: &mut SlotImport, keyspace: &Keyspace, mut records: &[u8]) {
+fn apply(arrival: &mut IncomingSlots, keyspace: &Keyspace, mut records: &[u8]) {
     while !records.is_empty() {
         match arrival.apply(keyspace, records, NOW_MS) {
             Ok(done) => records = &records[done..],

@@ -55,8 +55,8 @@ fn join(class: LinkClass, wire: &[u8], length: usize) {
                 let mut again = Reassembler::new(class);
                 let mut joined = None;
                 for (header, part) in fragments(message.kind, message.id, &message.body) {
-                    let plain = [header.as_ref().map_or(&[][..], |header| &header[..]), part].concat();
-                    joined = again.push(&plain).expect("the output can be read");
+                    let plaintext = [header.as_ref().map_or(&[][..], |header| &header[..]), part].concat();
+                    joined = again.push(&plaintext).expect("the output can be read");
                 }
                 assert_eq!(joined, Some(message));
             }

@@ -10,7 +10,7 @@ use larder::base::slot::Slot;
 use larder::persistence::redis::follow::copier::Copier;
 use larder::persistence::redis::follow::keys::KeyReader;
 use larder::persistence::redis::follow::source::StreamPosition;
-use larder::persistence::redis::follow::stream::{CommandStream, StreamUnit};
+use larder::persistence::redis::follow::stream::{CommandStream, StreamMessage};
 use larder::persistence::redis::follow::target::{ImportTarget, Request};
 use redis_protocol::resp2::types::OwnedFrame;
 
@@ -48,23 +48,23 @@ impl ImportTarget for CheckingTarget {
     }
 }
 
-/// The units up to the first error, and the position after them.
-fn units(input: &[u8], piece_bytes: usize) -> (Vec<StreamUnit>, StreamPosition) {
+/// The messages up to the first error, and the position after them.
+fn messages(input: &[u8], piece_bytes: usize) -> (Vec<StreamMessage>, StreamPosition) {
     let mut stream = CommandStream::new(StreamPosition::default());
-    let mut units = Vec::new();
+    let mut messages = Vec::new();
     let _ = input.chunks(piece_bytes).try_for_each(|piece| {
         stream.extend(piece);
-        while let Some(unit) = stream.next_unit()? {
-            units.push(unit);
+        while let Some(message) = stream.next_message()? {
+            messages.push(message);
         }
         anyhow::Ok(())
     });
-    (units, stream.position().clone())
+    (messages, stream.position().clone())
 }
 
 pub fn run(input: &[u8]) {
-    let whole = units(input, input.len().max(1));
-    let pieces = units(input, 3);
+    let whole = messages(input, input.len().max(1));
+    let pieces = messages(input, 3);
     assert_eq!((whole.0.len(), &whole.1), (pieces.0.len(), &pieces.1));
     assert!(whole.1.offset <= input.len() as u64);
     let source = || Err(anyhow!("there is no source"));
@@ -73,8 +73,8 @@ pub fn run(input: &[u8]) {
     let clock = Clock::manual(0);
     let mut copier = Copier::new(CheckingTarget, None, true);
     let mut keys = KeyReader::new(&source, &is_cancelled, &clock);
-    for unit in whole.0 {
-        if let StreamUnit::Commands(commands) = unit {
+    for message in whole.0 {
+        if let StreamMessage::Commands(commands) = message {
             drop(copier.add_commands(commands, &mut keys));
         }
     }

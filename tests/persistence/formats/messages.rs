@@ -48,7 +48,7 @@ fn encode_all<T: Deserialize<'static>>(encode: impl Fn(&T) -> Vec<u8>) -> Vec<Ve
     all_variants().iter().map(encode).collect()
 }
 
-/// Checks a type that is sent or saved as plain postcard.
+/// Checks a type that is sent or saved as bare postcard.
 fn check_postcard<T: Serialize + DeserializeOwned>(name: &str) {
     let written = encode_all(|value: &T| postcard::to_allocvec(value).expect("bytes"));
     check_messages(name, &written, |bytes| meaning(&postcard::from_bytes::<T>(bytes).ok()?));

@@ -8,7 +8,7 @@
 //! ```text
 //! messages   messages between nodes and the contents of small files: one on each line, with its meaning
 //! variants   makes a value for each variant of a type that serde encodes
-//! transfers  records, blocks and checksums of replication and migration
+//! transfers  records, changesets and checksums of replication and migration
 //! files      the directories of a server and of a cluster, and the hand-over of an upgrade in place
 //! keys       keys of every type and encoding, and their description
 //! ```

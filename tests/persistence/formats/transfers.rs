@@ -1,15 +1,15 @@
-//! Replication and migration: records, the blocks around them, and the checksums by which nodes compare their copies.
+//! Replication and migration: records, the changesets around them, and the checksums by which nodes compare their copies.
 
 use std::collections::BTreeSet;
 
 use larder::base::slot::{Slot, slot_of};
 use larder::config::Config;
-use larder::peer::replication::blocks::{self, BlockPart};
+use larder::peer::replication::changesets::{self, ChangesetPart};
 use larder::peer::replication::checksum::key_checksums;
 use larder::store::attributes::{AttributesBuf, CacheTag};
 use larder::store::entry::Queue;
 use larder::store::transfer::export::SlotExport;
-use larder::store::transfer::import::SlotImport;
+use larder::store::transfer::incoming::IncomingSlots;
 use larder::store::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
 use larder::store::transfer::send_buffer::SendBuffer;
 
@@ -60,9 +60,9 @@ fn all_kinds_of_records_are_frozen() {
         frequency: 1,
         access_clock: 0x0304,
     };
-    let plain = EntryMeta { raw: false, expires_at_ms: None, queue: Queue::Small, ..meta };
+    let simple = EntryMeta { raw: false, expires_at_ms: None, queue: Queue::Small, ..meta };
     let records = [
-        Record::Entry { meta: plain, attributes: Default::default(), key: b"k", value: b"vv" },
+        Record::Entry { meta: simple, attributes: Default::default(), key: b"k", value: b"vv" },
         Record::Entry { meta, attributes, key: b"k", value: b"vv" },
         Record::Absent { key: b"k" },
         Record::Clear { slot },
@@ -101,7 +101,7 @@ fn copies_of_keys_and_their_checksums_are_frozen() {
         let mut target = new_server();
         let hub = &target.hub;
         let slot = slot_of(key);
-        SlotImport::begin(&hub.keyspace, &[slot]).apply(&hub.keyspace, bytes, hub.clock.wall_ms()).ok()?;
+        IncomingSlots::begin(&hub.keyspace, &[slot]).apply(&hub.keyspace, bytes, hub.clock.wall_ms()).ok()?;
         hub.keyspace.show_slot(slot);
         let checksum = block_on(key_checksums(hub, slot, &[key.to_vec()], 1))[0];
         let description = keys::describe(str::from_utf8(key).ok()?, |line| target.line(line));
@@ -138,21 +138,24 @@ fn changes_of_large_collections_are_frozen() {
 }
 
 #[test]
-fn blocks_are_frozen() {
+fn changesets_are_frozen() {
     let mut changes = Vec::new();
-    blocks::put_change(
+    changesets::put_change(
         Slot::new(0x0102).expect("a slot"),
         &encode(&Record::Absent { key: b"k" }),
         &mut changes,
     );
-    let written = [false, true].map(|ends_unit| {
+    let written = [false, true].map(|ends_batch| {
         let mut payload = Vec::new();
-        BlockPart { shard: 3, ends_unit, number: 0x0405, changes: &changes }.encode_into(&mut payload);
+        ChangesetPart { shard: 3, ends_batch, number: 0x0405, changes: &changes }.encode_into(&mut payload);
         payload
     });
-    check_messages("block", &written, |payload| {
-        let BlockPart { shard, ends_unit, number, changes } = blocks::parts(payload).next()??;
-        let (slot, record) = blocks::changes(changes).next()??;
-        Some(format!("shard {shard}, block {number}, ends unit: {ends_unit}, {slot:?}, {}", meaning(record)?))
+    check_messages("changeset", &written, |payload| {
+        let ChangesetPart { shard, ends_batch, number, changes } = changesets::parts(payload).next()??;
+        let (slot, record) = changesets::changes(changes).next()??;
+        Some(format!(
+            "shard {shard}, changeset {number}, ends batch: {ends_batch}, {slot:?}, {}",
+            meaning(record)?
+        ))
     });
 }

@@ -33,7 +33,7 @@ struct Maker {
     plans: VecDeque<Vec<u32>>,
     /// The enums for whose variants there are plans.
     planned: BTreeSet<&'static str>,
-    /// Enums and plain fields of the present value so far.
+    /// Enums and simple fields of the present value so far.
     enums: usize,
     fields: u8,
 }

@@ -21,7 +21,7 @@ const MACROS_FOR_DEVELOPERS: &[&str] = &[
 const LOG_MACROS: &[&str] = &["info", "warn", "error"];
 
 /// Files whose texts appear only in tests.
-const FILES_FOR_TESTS: &[&str] = &["src/resp/shape.rs"];
+const FILES_FOR_TESTS: &[&str] = &["src/resp/reply_schema.rs"];
 
 #[test]
 fn users_see_no_debug_format() {

@@ -1,6 +1,6 @@
 //! Rules that no compiler checks: import cycles within a crate, lengths, style, banned calls, and the links of the pages.
 //!
-//! Every rule reads plain text and knows neither macros nor types. Lists of exceptions may only shrink: an
+//! Every rule reads raw text and knows neither macros nor types. Lists of exceptions may only shrink: an
 //! unnecessary exception fails its test. Each rule also has a test with a violation that it must find.
 
 mod bans;

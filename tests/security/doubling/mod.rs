@@ -21,7 +21,7 @@ use requests::{Case, Keys};
 /// The smaller input. Collections of this size have left their compact encodings, whose cost is bounded.
 const SIZE: usize = 260;
 const GROWTH_MAX: f64 = 2.5;
-/// Instructions that a request may need by chance, for example for a new block of memory.
+/// Instructions that a request may need by chance, for example for a new slab of memory.
 const NOISE: u64 = 20_000;
 
 /// Commands that are not measured, with all their subcommands.

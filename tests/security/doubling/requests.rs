@@ -37,7 +37,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 impl Case {
-    /// The plain form, one for each optional argument that takes a value, and those for other keys.
+    /// The basic form, one for each optional argument that takes a value, and those for other keys.
     pub fn all_of(command: &'static Command) -> Vec<Self> {
         let args = command.spec.args;
         let is_worth = |at: &usize| args[*at].optional && args[*at].kind != ArgType::PureToken;

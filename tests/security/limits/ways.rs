@@ -10,14 +10,14 @@ use crate::support::client::encode;
 /// How the commands are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    Plain,
+    Direct,
     Transaction,
     Script,
 }
 
-const ALL: &[Form] = &[Form::Plain, Form::Transaction, Form::Script];
-const WITHOUT_SCRIPT: &[Form] = &[Form::Plain, Form::Transaction];
-const PLAIN: &[Form] = &[Form::Plain];
+const ALL: &[Form] = &[Form::Direct, Form::Transaction, Form::Script];
+const WITHOUT_SCRIPT: &[Form] = &[Form::Direct, Form::Transaction];
+const DIRECT: &[Form] = &[Form::Direct];
 
 pub struct Way {
     pub name: &'static str,
@@ -39,30 +39,30 @@ const SPREAD: &[(&str, usize)] = &[("SETRANGE ~# 250000 x", 16), ("SETRANGE @v 2
 
 /// One way of each kind: request, queued transaction, script, reply, gateway part, copy between slots, growth in place.
 pub const KINDS: &[Way] = &[
-    Way { forms: PLAIN, ..way("one request", "SET @v $64000", 1) },
+    Way { forms: DIRECT, ..way("one request", "SET @v $64000", 1) },
     Way { forms: &[Form::Transaction, Form::Script], ..way("many writes", "SET @# $1000", 64) },
-    Way { forms: PLAIN, ..way("heap of a script", "EVAL heap 1 @v", 1) },
+    Way { forms: DIRECT, ..way("heap of a script", "EVAL heap 1 @v", 1) },
     Way { setup: STRING, ..way("one reply of shared values", "MGET @v^40", 1) },
     Way { setup: SPREAD, forms: WITHOUT_SCRIPT, ..way("one large part", "MGET @v^300 ~?^16", 1) },
-    Way { setup: SPREAD, forms: PLAIN, ..way("many parts", "MGET ~?^200", 1) },
-    Way { setup: STRING, connections: 12, forms: PLAIN, ..way("copies between slots", "COPY @v ~#", 1) },
+    Way { setup: SPREAD, forms: DIRECT, ..way("many parts", "MGET ~?^200", 1) },
+    Way { setup: STRING, connections: 12, forms: DIRECT, ..way("copies between slots", "COPY @v ~#", 1) },
     way("gaps", "SETRANGE @# 7000000 x", 10),
 ];
 
 /// Further ways of these kinds.
 pub const VARIANTS: &[Way] = &[
-    Way { forms: PLAIN, ..way("a pipeline of writes", "SET @# $1000", 64) },
+    Way { forms: DIRECT, ..way("a pipeline of writes", "SET @# $1000", 64) },
     Way { forms: &[Form::Script], ..way("replaced values", "SET @v $1000", 100) },
-    Way { forms: PLAIN, ..way("watched keys", "WATCH @#$1000", 64) },
+    Way { forms: DIRECT, ..way("watched keys", "WATCH @#$1000", 64) },
     Way { setup: &[("SETRANGE @v 3000 x", 1)], ..way("replies of copied values", "MGET @v^4000", 6) },
     Way { setup: STRING, connections: 24, ..way("replies of many clients", "GETRANGE @v 0 -1", 1) },
     Way {
         setup: &[("RPUSH @v $3000", 1)],
         connections: 24,
-        forms: PLAIN,
+        forms: DIRECT,
         ..way("replies of blocking commands", "BLMOVE @v @v LEFT RIGHT 1", 1)
     },
-    Way { setup: &[("SET @#$500 x", 8)], connections: 16, forms: PLAIN, ..way("all keys", "KEYS *", 1) },
+    Way { setup: &[("SET @#$500 x", 8)], connections: 16, forms: DIRECT, ..way("all keys", "KEYS *", 1) },
     way("large gaps", "SETRANGE @# 30000000 x", 2),
     way("bits", "SETBIT @# 56000000 1", 10),
     way("bit fields", "BITFIELD @# SET u8 56000000 1", 10),
@@ -70,10 +70,10 @@ pub const VARIANTS: &[Way] = &[
     way("compressed payloads", "RESTORE @# 0 payload", 10),
     Way { setup: &[("RPUSH @v $1000", 3)], ..way("copies", "COPY @v @#", 24) },
     Way { setup: &[("RPUSH @v 1^50000", 20)], ..way("elements to sort", "SORT @v LIMIT 0 1", 1) },
-    Way { forms: PLAIN, ..way("arguments of a script", "EVAL return 0 ?^700000", 1) },
-    Way { forms: PLAIN, ..way("buffers of a script", "EVAL buffers 1 @v", 1) },
-    Way { forms: PLAIN, ..way("fields with a TTL", "HSETEX @v EX 1000 FIELDS 400000 %+^400000", 1) },
-    Way { forms: PLAIN, ..way("members with a score", "ZADD @v 1+%^400000", 1) },
+    Way { forms: DIRECT, ..way("arguments of a script", "EVAL return 0 ?^700000", 1) },
+    Way { forms: DIRECT, ..way("buffers of a script", "EVAL buffers 1 @v", 1) },
+    Way { forms: DIRECT, ..way("fields with a TTL", "HSETEX @v EX 1000 FIELDS 400000 %+^400000", 1) },
+    Way { forms: DIRECT, ..way("members with a score", "ZADD @v 1+%^400000", 1) },
     Way { setup: STRING, ..way("bit operations", "BITOP NOT @# @v", 24) },
     Way { setup: &[("SADD @v #$1000", 3)], ..way("unions", "SUNIONSTORE @# @v", 24) },
     Way { setup: &[("ZADD @v 1 #$1000", 3)], ..way("ranges", "ZRANGESTORE @# @v 0 -1", 24) },

@@ -6,7 +6,7 @@ use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 
 use crate::table::Table;
-use crate::watch::top::lines::{self, ACCENT, BAD, FAINT, GOOD, Lines, PLAIN, STRONG, WARNING};
+use crate::watch::top::lines::{self, ACCENT, BAD, FAINT, GOOD, Lines, NORMAL, STRONG, WARNING};
 use larder_base::text::{count, duration, size};
 use larder_hub::events::Event;
 use larder_hub::overview::model::{CurvePoint, Load, Overview, Series};
@@ -216,7 +216,7 @@ pub(crate) fn curve(points: &[CurvePoint], width: usize) -> Lines {
         .right("memory", |point| size(point.limit_bytes))
         .right("hit ratio", |point| percent(Some(point.hit_ratio)))
         .right("points", change);
-    let rows = lines::table(&table, width, |at| if is_present(&points[at]) { STRONG } else { PLAIN });
+    let rows = lines::table(&table, width, |at| if is_present(&points[at]) { STRONG } else { NORMAL });
     let column = rows.first().map_or(0, Line::width) + 2;
     let cells = width.saturating_sub(column).min(CURVE_WIDTH_MAX);
     let mut bars = vec![Line::default()];

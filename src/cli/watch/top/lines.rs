@@ -8,7 +8,7 @@ use ratatui::text::{Line, Span};
 
 use crate::table::{Table, cut, start_within, width_of};
 
-pub(crate) const PLAIN: Style = Style::new();
+pub(crate) const NORMAL: Style = Style::new();
 pub(crate) const STRONG: Style = Style::new().add_modifier(Modifier::BOLD);
 pub(crate) const FAINT: Style = Style::new().add_modifier(Modifier::DIM);
 pub(crate) const ACCENT: Style = Style::new().fg(Color::Cyan);

@@ -41,7 +41,7 @@ const REPORT_WIDTH: usize = 200;
 /// The flags of `larder top`.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct TopArgs {
-    /// Print one report as plain text, as without a terminal; exit as `larder status` does
+    /// Print one report as unstyled text, as without a terminal; exit as `larder status` does
     #[arg(long)]
     once: bool,
     /// Print everything as one JSON object; exit as `larder status` does
@@ -60,14 +60,14 @@ pub(crate) fn run(target: &ServerTarget, args: TopArgs) -> anyhow::Result<Output
         return Ok(health.output(serde_json::to_string(&overview)? + "\n"));
     }
     if args.once || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-        return Ok(health.output(plain_text(&overview, target)));
+        return Ok(health.output(unstyled_text(&overview, target)));
     }
     terminal::show(target, overview).context("cannot use the terminal; try `larder top --once`")?;
     Ok(Output::default())
 }
 
 /// The report of `--once`: that of `larder status`, and the sections that it lacks.
-fn plain_text(overview: &Overview, target: &ServerTarget) -> String {
+fn unstyled_text(overview: &Overview, target: &ServerTarget) -> String {
     let mut text = report::summary(overview) + "\n";
     for line in tabs::report(overview, &target.endpoint, REPORT_WIDTH) {
         text += line.to_string().trim_end();

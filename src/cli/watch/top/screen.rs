@@ -10,7 +10,7 @@ use ratatui::widgets::{Paragraph, Widget};
 use crate::table::cut;
 use crate::watch::report;
 use crate::watch::top::charts::Period;
-use crate::watch::top::lines::{BAD, FAINT, GOOD, Lines, PLAIN, STRONG, WARNING, beside, labelled, wrapped};
+use crate::watch::top::lines::{BAD, FAINT, GOOD, Lines, NORMAL, STRONG, WARNING, beside, labelled, wrapped};
 use crate::watch::top::tabs::{TABS, View};
 use larder_base::text::{counted, duration, time_of_day};
 use larder_client::endpoint::Endpoint;
@@ -138,7 +138,7 @@ impl Screen {
             HealthStatus::Down => BAD,
         };
         let mut lines = banner(&overview.health.name().to_uppercase(), color, &overview.reason, width);
-        lines.extend(labelled("next", &overview.next_step, PLAIN, width));
+        lines.extend(labelled("next", &overview.next_step, NORMAL, width));
         match report::rollout(overview) {
             Some(text) if overview.stop_obstacle.is_some() => {
                 lines.extend(labelled("rollout", &text, WARNING, width))
@@ -148,7 +148,7 @@ impl Screen {
                     "{text}; the cluster survives {}",
                     counted(overview.survivable_failures as u64, "failure")
                 );
-                lines.extend(labelled("rollout", &text, PLAIN, width));
+                lines.extend(labelled("rollout", &text, NORMAL, width));
             }
             None => {}
         }
@@ -172,7 +172,7 @@ impl Screen {
         lines.extend(labelled(
             "reason",
             self.failure.as_deref().unwrap_or("the reply is late"),
-            PLAIN,
+            NORMAL,
             width,
         ));
         lines
@@ -184,7 +184,7 @@ impl Screen {
         for (at, tab) in TABS.iter().enumerate() {
             tabs.push_span(Span::styled(
                 format!(" {} {} ", at + 1, tab.name),
-                if at == self.tab { SELECTED } else { PLAIN },
+                if at == self.tab { SELECTED } else { NORMAL },
             ));
         }
         let hint = match self.period {

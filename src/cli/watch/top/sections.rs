@@ -9,7 +9,8 @@ use crate::watch::advise::RULES_NOTE;
 use crate::watch::report::{self, measured};
 use crate::watch::top::charts::{self, latency, percent, rate};
 use crate::watch::top::lines::{
-    self, ACCENT, BAD, FAINT, GOOD, LABEL_WIDTH, Lines, PLAIN, WARNING, labelled, paragraph, section, wrapped,
+    self, ACCENT, BAD, FAINT, GOOD, LABEL_WIDTH, Lines, NORMAL, WARNING, labelled, paragraph, section,
+    wrapped,
 };
 use crate::watch::top::slots;
 use larder_base::text::{count, counted, duration, size, time_of_day};
@@ -30,7 +31,7 @@ pub(crate) fn total(overview: &Overview, width: usize) -> Lines {
         rate(total.errors),
         report::memory(total)
     );
-    labelled("load", &text, PLAIN, width)
+    labelled("load", &text, NORMAL, width)
 }
 
 /// The load of each node.
@@ -63,7 +64,7 @@ pub(crate) fn placement(overview: &Overview, width: usize) -> Lines {
         body.extend(labelled(
             &format!("db {}", database.db),
             report::name_of(overview, database.owner),
-            PLAIN,
+            NORMAL,
             width,
         ));
     }
@@ -93,7 +94,7 @@ pub(crate) fn checks(overview: &Overview, width: usize) -> Lines {
     for check in &overview.checks {
         let result =
             if check.is_ok { Span::styled("ok      ", GOOD) } else { Span::styled("failed  ", WARNING) };
-        body.extend(wrapped(result, &report::finding(check), PLAIN, width));
+        body.extend(wrapped(result, &report::finding(check), NORMAL, width));
     }
     if body.is_empty() { body } else { section("Checks", body) }
 }
@@ -104,17 +105,17 @@ pub(crate) fn highlights(overview: &Overview, width: usize) -> Lines {
     let hot_keys = overview.hot_keys.iter().map(|hot| format!("{} ({}/s)", hot.key, count(hot.per_second)));
     // Without a curve, the sentences add nothing to the charts.
     let advice = if overview.advice.curve.is_empty() { None } else { overview.advice.sentences.first() };
-    let mut lines = labelled("hot keys", &lines::listed(&hot_keys.collect::<Vec<_>>(), room), PLAIN, width);
+    let mut lines = labelled("hot keys", &lines::listed(&hot_keys.collect::<Vec<_>>(), room), NORMAL, width);
     lines.extend(storage(overview, width));
     lines.extend(gain_and_cost_of_guard(overview, width));
-    lines.extend(labelled("advice", advice.map_or("", String::as_str), PLAIN, width));
+    lines.extend(labelled("advice", advice.map_or("", String::as_str), NORMAL, width));
     lines
 }
 
 /// The gain and the cost of compression, if it saves memory, and the use of the flash tier, if there is one.
 pub(crate) fn storage(overview: &Overview, width: usize) -> Lines {
-    let mut lines = labelled("holds", &report::holding(overview).unwrap_or_default(), PLAIN, width);
-    lines.extend(labelled("flash", &report::flash(overview).unwrap_or_default(), PLAIN, width));
+    let mut lines = labelled("holds", &report::holding(overview).unwrap_or_default(), NORMAL, width);
+    lines.extend(labelled("flash", &report::flash(overview).unwrap_or_default(), NORMAL, width));
     lines
 }
 
@@ -125,11 +126,11 @@ pub(crate) fn gain_and_cost_of_guard(overview: &Overview, width: usize) -> Lines
         loads => labelled(
             "saved",
             &format!("{} from your database, by GUARD", counted(loads, "load")),
-            PLAIN,
+            NORMAL,
             width,
         ),
     };
-    lines.extend(labelled("waits", overview.advice.waits.first().map_or("", String::as_str), PLAIN, width));
+    lines.extend(labelled("waits", overview.advice.waits.first().map_or("", String::as_str), NORMAL, width));
     lines
 }
 
@@ -158,14 +159,14 @@ pub(crate) fn welcome(overview: &Overview, endpoint: &Endpoint, width: usize) ->
         labelled("connect", &command, ACCENT, width),
         labelled("try", "SET greeting hello EX 60", ACCENT, width),
         labelled("", "GET greeting", ACCENT, width),
-        labelled("ports", &ports.collect::<Vec<_>>().join(", "), PLAIN, width),
+        labelled("ports", &ports.collect::<Vec<_>>().join(", "), NORMAL, width),
     ];
     section("The cache is empty", body.concat())
 }
 
 /// A section with a table of names, or with the reason why it has no rows.
 fn names<T>(overview: &Overview, title: &str, table: &Table<'_, T>, width: usize) -> Lines {
-    let rows = lines::table(table, width, |_| PLAIN);
+    let rows = lines::table(table, width, |_| NORMAL);
     let body = match rows.len() {
         2.. => rows,
         _ if overview.has_names => paragraph("none", FAINT, width),
@@ -256,7 +257,7 @@ pub(crate) fn events(overview: &Overview, width: usize) -> Lines {
 pub(crate) fn event_lines(overview: &Overview, width: usize) -> Lines {
     let mut body = Lines::new();
     for event in overview.events.iter().rev() {
-        let (mark, style) = if event.is_warning { ('!', WARNING) } else { (' ', PLAIN) };
+        let (mark, style) = if event.is_warning { ('!', WARNING) } else { (' ', NORMAL) };
         let mut text = event.to_string();
         // A time of day alone would pass for one of today.
         let age_ms = overview.at_ms.saturating_sub(event.at_ms);
@@ -275,7 +276,7 @@ pub(crate) fn event_lines(overview: &Overview, width: usize) -> Lines {
 
 /// The worth of more or less memory, as a curve and in words.
 pub(crate) fn memory_advice(overview: &Overview, width: usize) -> Lines {
-    let sentences = overview.advice.sentences.iter().flat_map(|sentence| paragraph(sentence, PLAIN, width));
+    let sentences = overview.advice.sentences.iter().flat_map(|sentence| paragraph(sentence, NORMAL, width));
     let body = lines::stacked([sentences.collect(), charts::curve(&overview.advice.curve, width)]);
     section("Hit ratio by memory", body)
 }
@@ -284,7 +285,7 @@ pub(crate) fn memory_advice(overview: &Overview, width: usize) -> Lines {
 pub(crate) fn rules(overview: &Overview, width: usize) -> Lines {
     let mut body = Lines::new();
     for rule in &overview.advice.rules {
-        body.extend(paragraph(&rule.reason, PLAIN, width));
+        body.extend(paragraph(&rule.reason, NORMAL, width));
         body.extend(wrapped(Span::raw("  "), &rule.command, ACCENT, width));
     }
     if body.is_empty() {

@@ -3,7 +3,7 @@
 use ratatui::text::{Line, Span};
 
 use crate::table::Table;
-use crate::watch::top::lines::{self, ACCENT, BAD, FAINT, Lines, PLAIN, WARNING};
+use crate::watch::top::lines::{self, ACCENT, BAD, FAINT, Lines, NORMAL, WARNING};
 use larder_base::slot::SLOT_COUNT;
 use larder_hub::overview::model::{Condition, NodeRow, Overview, SlotRun};
 
@@ -14,7 +14,7 @@ const GAP: &str = "  ";
 /// A table of the nodes, in the colors of their states.
 pub(crate) fn node_lines(overview: &Overview, table: &Table<'_, NodeRow>, width: usize) -> Lines {
     lines::table(table, width, |node| match overview.nodes[node].condition {
-        Condition::Up => PLAIN,
+        Condition::Up => NORMAL,
         Condition::Starting | Condition::Waiting | Condition::Draining | Condition::Restarting => WARNING,
         Condition::Unreachable | Condition::Down => BAD,
     })

@@ -24,7 +24,7 @@ use larder_rdb::value_dump;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::{Db, ExpiryUpdate, NewString};
 use larder_store::flash::Fault;
 use larder_store::index::scan::ScanCursor;
@@ -51,28 +51,28 @@ const SCAN_BATCH: usize = 256;
 const SUBCOMMANDS: &[Spec] = &[
     row("sleep", sleep, 3, "Blocks the worker thread of the connection for a number of seconds.")
         .args(&[Arg::double("seconds")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("advance-clock", advance_clock, 3, "Stops the clock by which keys expire, and moves it forward.")
         .args(&[Arg::integer("milliseconds")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("object", object, 3, "Shows the encoding and size of a value.")
         .keys(&[KeySpec::at(2).flags(RO)])
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
         .finish(),
     row("set-active-expire", set_active_expire, 3, "Enables or disables the active expiration of keys.")
         .args(&[Arg::integer("on")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("flash-fault", flash_fault, 3, "Makes the flash disk fail: ERRORS, FULL, STALL or NONE.")
         .args(&[Arg::string("fault")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("pause-cron", pause_cron, 3, "Pauses or resumes periodic background work.")
         .args(&[Arg::integer("on")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row(
         "stringmatch-len",
@@ -81,7 +81,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "Matches a pattern against a text of the given number of letters A.",
     )
     .args(&[Arg::integer("length"), Arg::pattern("pattern")])
-    .reply(Shape::Boolean)
+    .reply(Schema::Boolean)
     .finish(),
     row(
         "populate",
@@ -93,30 +93,30 @@ const SUBCOMMANDS: &[Spec] = &[
         Arg::integer("count"),
         Arg::block("names", &[Arg::string("prefix"), Arg::integer("size").optional()]).optional(),
     ])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish(),
     row("digest", digest, 2, "Returns a digest of all keys and values, as 40 hexadecimal digits.")
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
         .finish(),
     row("digest-value", digest_value, -3, "Returns a digest of each value, as 40 hexadecimal digits.")
         .keys(&[KeySpec::range(2, -1, 1).flags(RO)])
         .args(&[Arg::key("key", 0).multiple()])
-        .reply(Shape::Array(&Shape::Simple))
+        .reply(Schema::Array(&Schema::Simple))
         .finish(),
     row("reload", reload::reload, 2, "Encodes every value in the RDB format and decodes it again.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("error", error, 3, "Returns the given error.")
         .args(&[Arg::string("message")])
-        .reply(Shape::Nothing)
+        .reply(Schema::Nothing)
         .finish(),
     row("log", log, 3, "Writes a line to the server's log.")
         .args(&[Arg::string("message")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("protocol", protocol, 3, "Returns a sample of a reply type.")
         .args(&[Arg::string("type")])
-        .reply(Shape::Any)
+        .reply(Schema::Any)
         .finish(),
     row(
         "set-disable-deny-scripts",
@@ -125,7 +125,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "Sets whether scripts may run commands that are otherwise forbidden to them.",
     )
     .args(&[Arg::integer("on")])
-    .reply(Shape::Ok)
+    .reply(Schema::Ok)
     .finish(),
     help_row("6.2.0", CommandGroup::Server, 0),
 ];

@@ -24,7 +24,7 @@ use larder_hub::clients::flag;
 use larder_hub::stats::workers::Totals;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::memory::stats::RemovalStats;
 
 /// Rows of the command table.
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("info", info)
     .summary("Returns information and statistics about the server.")
     .history(&[("7.0.0", "Added support for several sections.")])
     .args(&[Arg::string("section").optional().multiple()])
-    .reply(Shape::Verbatim)
+    .reply(Schema::Verbatim)
     .finish()];
 
 /// The requests that show a section without naming it.

@@ -17,7 +17,7 @@ use larder_hub::mailboxes::persistence::{ImportPhase, Restriction, SnapshotRecei
 use larder_rdb::version::RdbVersion;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::capture::walk::find_field_ttl_keys;
 
 /// Clients that receive a snapshot or wait for one. Each has a thread.
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .follows_database()
         .complexity("O(1).")
         .summary("Returns the replication role: a master with its replicas, or a replica after REPLICAOF.")
-        .reply(Shape::Array(&Shape::Any))
+        .reply(Schema::Array(&Schema::Any))
         .finish(),
     synchronize("psync", "2.8.0")
         .arity(-3)
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("An internal command by which a replica describes itself and acknowledges changes.")
         .system()
         .args(&[Arg::string("option").optional().multiple()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
 ];
 
@@ -80,7 +80,7 @@ const fn replica_of(name: &'static str, since: &'static str) -> SpecBuilder {
         .complexity("O(1).")
         .summary("Replaces all keys by those of a Redis or Valkey and follows its changes, until `NO ONE`.")
         .args(REPLICA_ARGS)
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
 }
 
 const fn synchronize(name: &'static str, since: &'static str) -> SpecBuilder {
@@ -92,7 +92,7 @@ const fn synchronize(name: &'static str, since: &'static str) -> SpecBuilder {
         .summary(
             "An internal command that sends a snapshot and later changes to a Redis or to `redis-cli --rdb`.",
         )
-        .reply(Shape::Nothing)
+        .reply(Schema::Nothing)
 }
 
 /// A replica of this server, as ROLE and INFO show it.

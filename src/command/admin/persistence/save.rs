@@ -8,7 +8,7 @@ use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace, UpgradeRequest};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .since("1.0.0")
         .complexity("O(N) where N is the total number of keys in all databases.")
         .summary("Saves a snapshot in `dir` and replies when it is complete. Other clients are served during that time.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("bgsave", bgsave)
         .arity(-1)
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Saves a snapshot in `dir` in the background.")
         .args(&[Arg::flag("schedule", "SCHEDULE").optional().since("3.2.2")])
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
         .finish(),
     Spec::new("lastsave", lastsave)
         .arity(1)
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .follows_database()
         .complexity("O(1).")
         .summary("Returns the Unix time of the last successful snapshot, or of the server's start.")
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("upgrade", upgrade)
         .arity(-1)
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Replaces the running program by the one that is installed now, and keeps the keys. Only in Larder.")
         .args(&[Arg::flag("force", "FORCE").optional()])
-        .reply(Shape::Simple)
+        .reply(Schema::Simple)
         .finish(),
 ];
 

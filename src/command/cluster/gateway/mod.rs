@@ -146,7 +146,7 @@ pub(crate) fn admit(
 /// Returns whether a request without a slot needs the replies of other nodes.
 fn concerns_all_nodes(command: &Command, args: Args<'_>) -> bool {
     match command.spec.gateway {
-        // Clients and probes send a plain INFO, which must not depend on other nodes.
+        // Clients and probes send INFO without arguments, which must not depend on other nodes.
         GatewayRule::AllNodes(NodeMerge::Keyspace) => {
             args.len() == 2 && args[1].eq_ignore_ascii_case(b"keyspace")
         }

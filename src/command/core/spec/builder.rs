@@ -11,7 +11,7 @@ use crate::core::spec::rules::{
 use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Builder of a [`Spec`]; see [`finish`](Self::finish).
 #[derive(Clone, Copy)]
@@ -97,7 +97,7 @@ impl SpecBuilder {
         self
     }
 
-    /// Sets a function that finds all keys of a request, in place of the key specs. A single plain key spec
+    /// Sets a function that finds all keys of a request, in place of the key specs. A single ordinary key spec
     /// still determines [`Spec::single_key`].
     pub(crate) const fn key_finder(mut self, finder: KeyFinder) -> Self {
         self.spec.key_finder = Some(finder);
@@ -171,9 +171,9 @@ impl SpecBuilder {
         self
     }
 
-    /// Sets the shape of the reply. Required except for containers.
-    pub const fn reply(mut self, shape: Shape) -> Self {
-        self.spec.reply = Some(shape);
+    /// Sets the schema of the reply. Required except for containers.
+    pub const fn reply(mut self, schema: Schema) -> Self {
+        self.spec.reply = Some(schema);
         self
     }
 
@@ -483,7 +483,7 @@ const fn needs_finder(specs: &[KeySpec]) -> bool {
 
 /// Derives first, last and step by Redis's rules, and whether they miss keys.
 ///
-/// A single plain range is taken as it is. Of several specs, adjacent ranges of step 1 are joined. Anything
+/// A single ordinary range is taken as it is. Of several specs, adjacent ranges of step 1 are joined. Anything
 /// else makes the keys movable.
 const fn derive_legacy_keys(specs: &[KeySpec]) -> (LegacyKeys, bool) {
     if specs.len() == 1

@@ -25,7 +25,7 @@ pub const STALE: Flags = 1 << 8;
 pub(crate) const SKIP_MONITOR: Flags = 1 << 9;
 /// Omitted by SLOWLOG.
 pub(crate) const SKIP_SLOWLOG: Flags = 1 << 10;
-/// Served during a slot's import without ASKING.
+/// Served without ASKING in a slot that is in Redis's state IMPORTING.
 pub const ASKING: Flags = 1 << 11;
 /// Constant or logarithmic time.
 pub const FAST: Flags = 1 << 12;

@@ -17,7 +17,7 @@
 //!         .complexity("O(1).")
 //!         .summary("Returns the length of a string.")
 //!         .args(&[Arg::key("key", 0)])
-//!         .reply(Shape::Integer)
+//!         .reply(Schema::Integer)
 //!         .finish(),
 //!     Spec::container("client", &[
 //!         Spec::new("id", client_id)
@@ -63,7 +63,7 @@ use crate::core::spec::rules::{
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Runs a command. `args[0]` is the command's name as sent; for a subcommand, `args[1]` is its name.
 ///
@@ -212,7 +212,7 @@ pub struct Spec {
     /// Arguments after the command's name.
     pub args: &'static [Arg],
     /// `None` for containers.
-    pub reply: Option<Shape>,
+    pub reply: Option<Schema>,
     pub subcommands: &'static [Spec],
     pub multi: MultiRule,
     pub gateway: GatewayRule,

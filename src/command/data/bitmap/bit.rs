@@ -12,7 +12,7 @@ use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Sets or clears the bit at an offset and returns the old bit. The value grows if necessary.")
         .args(&[Arg::key("key", 0), Arg::integer("offset"), Arg::integer("value")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("getbit", getbit)
         .arity(3)
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the bit at an offset, or 0 beyond the end of the value.")
         .args(&[Arg::key("key", 0), Arg::integer("offset")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

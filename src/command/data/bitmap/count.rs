@@ -12,7 +12,7 @@ use crate::data::string::{get_expanded, string_bytes};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Counts the set bits in a string, or in a range of it.")
         .history(&[("7.0.0", "Added the `BYTE` and `BIT` options.")])
         .args(&[Arg::key("key", 0), RANGE])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("bitpos", bitpos)
         .arity(-3)
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Finds the first set or clear bit in a string, or in a range of it.")
         .history(&[("7.0.0", "Added the `BYTE` and `BIT` options.")])
         .args(&[Arg::key("key", 0), Arg::integer("bit"), RANGE])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -199,8 +199,8 @@ fn find_bit(bytes: &[u8], from: u64, to: u64, bit: bool) -> Option<u64> {
 fn leading_run(bytes: &[u8], byte: u8) -> usize {
     const WIDTH: usize = 32;
     let wide = [byte; WIDTH];
-    let blocks = bytes.chunks_exact(WIDTH).take_while(|block| *block == wide).count() * WIDTH;
-    blocks + bytes[blocks..].iter().take_while(|other| **other == byte).count()
+    let skipped = bytes.chunks_exact(WIDTH).take_while(|chunk| *chunk == wide).count() * WIDTH;
+    skipped + bytes[skipped..].iter().take_while(|other| **other == byte).count()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::Found;
 use larder_store::key::Key;
 
@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             .multiple()
             .optional(),
         ])
-        .reply(Shape::Array(&Shape::OneOf(&[Shape::Integer, Shape::Null])))
+        .reply(Schema::Array(&Schema::OneOf(&[Schema::Integer, Schema::Null])))
         .finish(),
     Spec::new("bitfield_ro", bitfield_ro)
         .arity(-2)
@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::key("key", 0),
             Arg::block("get-block", GET_ARGS).token("GET").multiple_token().optional(),
         ])
-        .reply(Shape::Array(&Shape::Integer))
+        .reply(Schema::Array(&Schema::Integer))
         .finish(),
 ];
 

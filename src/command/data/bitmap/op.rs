@@ -13,7 +13,7 @@ use crate::data::string::{get_expanded, string_bytes};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::{ExpiryUpdate, NewString};
 use larder_store::memory::arena::CELL_BYTES_MAX;
 use larder_store::value::Value;
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("bitop", bitop)
         Arg::key("destkey", 0),
         Arg::key("key", 1).multiple(),
     ])
-    .reply(Shape::Integer)
+    .reply(Schema::Integer)
     .finish()];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

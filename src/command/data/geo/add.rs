@@ -13,7 +13,7 @@ use crate::data::geo::parse_point;
 use crate::data::zset::add::add_members;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::zset::AddOptions;
 
 /// Rows of the command table.
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("geoadd", geoadd)
         Arg::block("data", &[Arg::double("longitude"), Arg::double("latitude"), Arg::string("member")])
             .multiple(),
     ])
-    .reply(Shape::Integer)
+    .reply(Schema::Integer)
     .finish()];
 
 fn geoadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

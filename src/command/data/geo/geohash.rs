@@ -47,7 +47,7 @@ struct GeoArea {
 
 /// A search area around a point, in metres.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum GeoShape {
+pub(crate) enum GeoRegion {
     Circle {
         radius: f64,
     },
@@ -202,8 +202,8 @@ fn precision_for(radius: f64, latitude: f64) -> u8 {
     step.clamp(1, i32::from(STEPS_MAX)) as u8
 }
 
-impl GeoShape {
-    /// Bounding box of the shape around a point: west, south, east and north limit in degrees.
+impl GeoRegion {
+    /// Bounding box of the region around a point: west, south, east and north limit in degrees.
     fn bounds(self, center: GeoPoint) -> (f64, f64, f64, f64) {
         let (half_width, half_height) = match self {
             Self::Circle { radius } => (radius, radius),
@@ -233,7 +233,7 @@ impl GeoShape {
         }
     }
 
-    /// The distance from the centre in metres; `None` if the place lies outside the shape.
+    /// The distance from the centre in metres; `None` if the place lies outside the region.
     pub(crate) fn distance_inside(self, center: GeoPoint, place: GeoPoint) -> Option<f64> {
         match self {
             Self::Circle { radius } => Some(distance(center, place)).filter(|distance| *distance <= radius),
@@ -250,7 +250,7 @@ impl GeoShape {
         }
     }
 
-    /// The cells that cover the shape around a point, in the order in which Redis searches them: the centre cell
+    /// The cells that cover the region around a point, in the order in which Redis searches them: the centre cell
     /// first.
     pub(crate) fn cells(self, center: GeoPoint) -> Vec<GeoCell> {
         let (west, south, east, north) = self.bounds(center);
@@ -290,7 +290,7 @@ impl GeoShape {
 #[cfg(test)]
 mod tests {
     use super::{
-        GeoCell, GeoPoint, GeoShape, LATITUDE_MAX, cell_center, cell_of, deinterleave, distance,
+        GeoCell, GeoPoint, GeoRegion, LATITUDE_MAX, cell_center, cell_of, deinterleave, distance,
         geohash_text, hash, interleave, is_valid,
     };
     use larder_base::rng::Rng;
@@ -356,15 +356,15 @@ mod tests {
     }
 
     #[test]
-    fn cells_cover_every_position_in_the_shape() {
+    fn cells_cover_every_position_in_the_region() {
         let mut rng = Rng::seeded(4);
         for _ in 0..3000 {
             let center = random_point(&mut rng, 70.0);
             let reach = 10f64.powf(rng.below(55) as f64 / 10.0 + 0.5);
-            let shape = if rng.below(2) == 0 {
-                GeoShape::Circle { radius: reach }
+            let region = if rng.below(2) == 0 {
+                GeoRegion::Circle { radius: reach }
             } else {
-                GeoShape::Box { width: reach, height: reach * 1.5 }
+                GeoRegion::Box { width: reach, height: reach * 1.5 }
             };
             let turn = rng.below(360) as f64;
             let far = rng.below(1000) as f64 / 1000.0 * reach / 111_000.0;
@@ -372,15 +372,15 @@ mod tests {
                 center.longitude + far * turn.to_radians().cos(),
                 center.latitude + far * turn.to_radians().sin(),
             );
-            if !is_valid(place) || shape.distance_inside(center, place).is_none() {
+            if !is_valid(place) || region.distance_inside(center, place).is_none() {
                 continue;
             }
-            let cells = shape.cells(center);
+            let cells = region.cells(center);
             let covers = |cell: &GeoCell| {
                 let (first, behind) = cell.hashes();
                 (first..behind).contains(&hash(place))
             };
-            assert!(cells.iter().any(covers), "{shape:?} around {center:?} misses {place:?}");
+            assert!(cells.iter().any(covers), "{region:?} around {center:?} misses {place:?}");
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::data::geo::geohash;
 use crate::data::geo::{UNITS, parse_unit, point_of, write_length, write_point};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::string("member2"),
             Arg::one_of("unit", UNITS).optional(),
         ])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("geohash", geohash)
         .arity(-2)
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns members of a geospatial index as geohash strings.")
         .args(&[Arg::key("key", 0), Arg::string("member").optional().multiple()])
-        .reply(Shape::Array(&Shape::BulkOrNull))
+        .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
     Spec::new("geopos", geopos)
         .arity(-2)
@@ -51,7 +51,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns the longitude and latitude of members of a geospatial index.")
         .args(&[Arg::key("key", 0), Arg::string("member").optional().multiple()])
-        .reply(Shape::Array(&Shape::OneOf(&[Shape::Null, Shape::Tuple(&[Shape::Double, Shape::Double])])))
+        .reply(Schema::Array(&Schema::OneOf(&[
+            Schema::Null,
+            Schema::Tuple(&[Schema::Double, Schema::Double]),
+        ])))
         .finish(),
 ];
 

@@ -20,7 +20,7 @@ use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::listpack::Element;
 use larder_store::value::small_bytes::SmallBytes;
 use larder_store::value::zset::{ScoreBound, ScoreRange, SortedSet, SortedSetRef};
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             COUNT,
             Arg::flag("storedist", "STOREDIST").optional(),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("georadius", georadius)
         .arity(-6)
@@ -195,15 +195,15 @@ const WITHCOORD: Arg = Arg::flag("withcoord", "WITHCOORD").optional();
 const WITHDIST: Arg = Arg::flag("withdist", "WITHDIST").optional();
 const WITHHASH: Arg = Arg::flag("withhash", "WITHHASH").optional();
 /// Members, or arrays of a member and the requested details.
-const FOUND: Shape = Shape::OneOf(&[
-    Shape::Array(&Shape::Bulk),
-    Shape::Array(&Shape::Array(&Shape::OneOf(&[
-        Shape::Bulk,
-        Shape::Integer,
-        Shape::Tuple(&[Shape::Double, Shape::Double]),
+const FOUND: Schema = Schema::OneOf(&[
+    Schema::Array(&Schema::Bulk),
+    Schema::Array(&Schema::Array(&Schema::OneOf(&[
+        Schema::Bulk,
+        Schema::Integer,
+        Schema::Tuple(&[Schema::Double, Schema::Double]),
     ]))),
 ]);
-const FOUND_OR_STORED: Shape = Shape::OneOf(&[FOUND, Shape::Integer]);
+const FOUND_OR_STORED: Schema = Schema::OneOf(&[FOUND, Schema::Integer]);
 
 const fn destination_key(word: &'static str, start_from: i32) -> KeySpec {
     KeySpec::keyword(word, start_from).find_range(0, 1, 0).flags(OW | UPDATE)
@@ -244,7 +244,7 @@ impl GeoCommand {
 /// The area of a search, with the unit of the request.
 #[derive(Clone, Copy, Debug)]
 struct SearchArea {
-    shape: geohash::GeoShape,
+    region: geohash::GeoRegion,
     unit_metres: f64,
 }
 
@@ -285,7 +285,7 @@ fn parse_circle(radius: &[u8], unit_text: &[u8]) -> Result<SearchArea, Error> {
         return Err(Error::Fixed("ERR radius cannot be negative"));
     }
     let unit = parse_unit(unit_text)?;
-    Ok(SearchArea { shape: geohash::GeoShape::Circle { radius: radius * unit }, unit_metres: unit })
+    Ok(SearchArea { region: geohash::GeoRegion::Circle { radius: radius * unit }, unit_metres: unit })
 }
 
 fn parse_rectangle(width: &[u8], height: &[u8], unit_text: &[u8]) -> Result<SearchArea, Error> {
@@ -296,7 +296,7 @@ fn parse_rectangle(width: &[u8], height: &[u8], unit_text: &[u8]) -> Result<Sear
     }
     let unit = parse_unit(unit_text)?;
     Ok(SearchArea {
-        shape: geohash::GeoShape::Box { width: width * unit, height: height * unit },
+        region: geohash::GeoRegion::Box { width: width * unit, height: height * unit },
         unit_metres: unit,
     })
 }
@@ -432,7 +432,7 @@ impl<'a> GeoSearch<'a> {
     }
 
     fn is_box(&self) -> bool {
-        matches!(self.area, Some(SearchArea { shape: geohash::GeoShape::Box { .. }, .. }))
+        matches!(self.area, Some(SearchArea { region: geohash::GeoRegion::Box { .. }, .. }))
     }
 
     fn check(&self, kind: GeoCommand, name: &[u8]) -> Result<(), Error> {
@@ -518,7 +518,7 @@ struct GeoMatch<'a> {
 /// Returns the members within an area, cell by cell. Stops once `stop_at` are found.
 fn search(set: SortedSetRef<'_>, center: GeoPoint, area: SearchArea, stop_at: usize) -> Vec<GeoMatch<'_>> {
     let mut found = Vec::new();
-    for cell in area.shape.cells(center) {
+    for cell in area.region.cells(center) {
         let (first, end) = cell.hashes();
         let range = ScoreRange {
             min: ScoreBound { score: first as f64, is_exclusive: false },
@@ -526,7 +526,7 @@ fn search(set: SortedSetRef<'_>, center: GeoPoint, area: SearchArea, stop_at: us
         };
         for (member, score) in set.range_of_ranks(set.ranks_by_score(&range), false) {
             let place = point_of(score);
-            if let Some(distance) = area.shape.distance_inside(center, place) {
+            if let Some(distance) = area.region.distance_inside(center, place) {
                 found.push(GeoMatch { member, score, point: place, distance });
                 if found.len() >= stop_at {
                     return found;

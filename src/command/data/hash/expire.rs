@@ -21,7 +21,7 @@ use crate::data::hash::{
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::hash::Hash;
 
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of fields.")
         .summary("Removes the expiration of hash fields.")
         .args(KEY_AND_FIELDS)
-        .reply(Shape::Array(&Shape::Integer))
+        .reply(Schema::Array(&Schema::Integer))
         .finish(),
 ];
 
@@ -74,7 +74,7 @@ const fn setter(name: &'static str, handler: Handler, summary: &'static str, arg
         .complexity("O(N) where N is the number of fields.")
         .summary(summary)
         .args(args)
-        .reply(Shape::Array(&Shape::Integer))
+        .reply(Schema::Array(&Schema::Integer))
         .finish()
 }
 

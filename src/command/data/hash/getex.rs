@@ -13,7 +13,7 @@ use crate::data::hash::{FIELDS, edit_replying, notify_edit, parse_expires_at_ms,
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::value::Thresholds;
 use larder_store::value::hash::{FieldExpiryUpdate, Hash};
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of fields.")
         .summary("Returns the values of hash fields, and optionally sets or removes their expiration.")
         .args(&[Arg::key("key", 0), Arg::one_of("expiration", GETEX_EXPIRATION).optional(), FIELDS])
-        .reply(Shape::Array(&Shape::BulkOrNull))
+        .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
     Spec::new("hsetex", hsetex)
         .arity(-6)
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             )
             .token("FIELDS"),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

@@ -11,7 +11,7 @@ use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Increments the integer in a hash field. A missing field counts as 0.")
         .args(&[Arg::key("key", 0), Arg::string("field"), Arg::integer("increment")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("hincrbyfloat", hincrbyfloat)
         .arity(4)
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Increments the floating-point number in a hash field. A missing field counts as 0.")
         .args(&[Arg::key("key", 0), Arg::string("field"), Arg::double("increment")])
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
 ];
 

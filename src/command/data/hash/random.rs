@@ -11,7 +11,7 @@ use crate::data::hash::READ_KEY;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::ValueType;
 use larder_store::value::hash::Hash;
 use larder_store::value::listpack::Element;
@@ -32,10 +32,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::block("options", &[Arg::integer("count"), Arg::flag("withvalues", "WITHVALUES").optional()])
                 .optional(),
         ])
-        .reply(Shape::OneOf(&[
-            Shape::BulkOrNull,
-            Shape::Array(&Shape::Bulk),
-            Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Bulk])),
+        .reply(Schema::OneOf(&[
+            Schema::BulkOrNull,
+            Schema::Array(&Schema::Bulk),
+            Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Bulk])),
         ]))
         .finish(),
     Spec::new("hscan", hscan)
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("count").token("COUNT").optional(),
             Arg::flag("novalues", "NOVALUES").optional(),
         ])
-        .reply(Shape::Tuple(&[Shape::Bulk, Shape::Array(&Shape::Bulk)]))
+        .reply(Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)]))
         .finish(),
 ];
 

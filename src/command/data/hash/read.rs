@@ -8,7 +8,7 @@ use crate::data::elements::write_element;
 use crate::data::hash::{INSPECTED_KEY, KEY_AND_FIELD, KEY_ONLY, READ_KEY};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
@@ -23,7 +23,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the value of a hash field.")
         .args(KEY_AND_FIELD)
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("hmget", hmget)
         .arity(-3)
@@ -35,16 +35,16 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of fields requested.")
         .summary("Returns the values of hash fields, null for each missing one.")
         .args(&[Arg::key("key", 0), Arg::string("field").multiple()])
-        .reply(Shape::Array(&Shape::BulkOrNull))
+        .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
     whole_hash_spec(
         "hgetall",
         hgetall,
         "Returns all fields and values of a hash.",
-        Shape::Map(&Shape::Bulk, &Shape::Bulk),
+        Schema::Map(&Schema::Bulk, &Schema::Bulk),
     ),
-    whole_hash_spec("hkeys", hkeys, "Returns all fields of a hash.", Shape::Array(&Shape::Bulk)),
-    whole_hash_spec("hvals", hvals, "Returns all values of a hash.", Shape::Array(&Shape::Bulk)),
+    whole_hash_spec("hkeys", hkeys, "Returns all fields of a hash.", Schema::Array(&Schema::Bulk)),
+    whole_hash_spec("hvals", hvals, "Returns all values of a hash.", Schema::Array(&Schema::Bulk)),
     Spec::new("hlen", hlen)
         .arity(2)
         .flags(READONLY | FAST)
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1), or O(N) with N expired fields that are not yet removed.")
         .summary("Returns the number of fields in a hash.")
         .args(KEY_ONLY)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     field_spec("hexists", hexists, "2.0.0", "Returns whether a field exists in a hash."),
     field_spec(
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     ),
 ];
 
-const fn whole_hash_spec(name: &'static str, handler: Handler, summary: &'static str, reply: Shape) -> Spec {
+const fn whole_hash_spec(name: &'static str, handler: Handler, summary: &'static str, reply: Schema) -> Spec {
     Spec::new(name, handler)
         .arity(2)
         .flags(READONLY)
@@ -97,7 +97,7 @@ const fn field_spec(
         .complexity("O(1).")
         .summary(summary)
         .args(KEY_AND_FIELD)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish()
 }
 

@@ -8,7 +8,7 @@ use crate::core::spec::{CommandGroup, Handler, Spec};
 use crate::data::hash::{KEY_AND_FIELDS, READ_KEY, parse_fields};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     ),
 ];
 
-const INTEGERS: Shape = Shape::Array(&Shape::Integer);
+const INTEGERS: Schema = Schema::Array(&Schema::Integer);
 
 const fn getter(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
     Spec::new(name, handler)

@@ -13,7 +13,7 @@ use crate::data::hash::{
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::hash::{FieldExpiryUpdate, Hash};
 
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Sets the values of hash fields and returns the number of new fields.")
         .history(&[("4.0.0", "Added support for several fields.")])
         .args(PAIRS)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("hmset", hmset)
         .arity(-4)
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Sets the values of hash fields.")
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
         .args(PAIRS)
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("hsetnx", hsetnx)
         .arity(4)
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Sets the value of a hash field only if the field does not exist.")
         .args(&[Arg::key("key", 0), Arg::string("field"), Arg::string("value")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("hdel", hdel)
         .arity(-3)
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Deletes hash fields and returns how many existed. Deletes the hash with its last field.")
         .history(&[("2.4.0", "Added support for several fields.")])
         .args(&[Arg::key("key", 0), Arg::string("field").multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("hgetdel", hgetdel)
         .arity(-5)
@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             "Returns the values of hash fields and deletes the fields. Deletes the hash with its last field.",
         )
         .args(KEY_AND_FIELDS)
-        .reply(Shape::Array(&Shape::BulkOrNull))
+        .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
 ];
 

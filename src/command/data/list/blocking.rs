@@ -15,7 +15,7 @@ use crate::dispatch::wait::{self, WaitRequest};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::list::ListEnd;
 use smallvec::SmallVec;
 
@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::one_of("whereto", ENDS),
             Arg::double("timeout"),
         ])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("brpoplpush", brpoplpush)
         .arity(4)
@@ -71,14 +71,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .history(HISTORY)
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
         .args(&[Arg::key("source", 0), Arg::key("destination", 1), Arg::double("timeout")])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
 ];
 
 const HISTORY: &[(&str, &str)] = &[("6.0.0", "Added support for fractions of a second in the timeout.")];
 const KEYS: &[KeySpec] = &[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)];
 const ARGS: &[Arg] = &[Arg::key("key", 0).multiple(), Arg::double("timeout")];
-const REPLY: Shape = Shape::OneOf(&[Shape::Null, Shape::Tuple(&[Shape::Bulk, Shape::Bulk])]);
+const REPLY: Schema = Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Bulk])]);
 
 const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
     Spec::new(name, handler)

@@ -11,7 +11,7 @@ use crate::data::list::{notify_removed, parse_index, resolve_range};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::list::{List, ListEnd};
 
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the distance to the nearer end of the list.")
         .summary("Sets the value of an element by its index.")
         .args(&[Arg::key("key", 0), Arg::integer("index"), Arg::string("element")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("linsert", linsert)
         .arity(5)
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::string("pivot"),
             Arg::string("element"),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("lrem", lrem)
         .arity(4)
@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the length of the list.")
         .summary("Removes elements equal to a value. A negative count starts at the tail, and 0 removes all.")
         .args(&[Arg::key("key", 0), Arg::integer("count"), Arg::string("element")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("ltrim", ltrim)
         .arity(4)
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of elements removed.")
         .summary("Removes all elements outside of a range.")
         .args(&[Arg::key("key", 0), Arg::integer("start"), Arg::integer("stop")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
 ];
 

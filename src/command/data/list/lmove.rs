@@ -10,7 +10,7 @@ use crate::data::list::{ENDS, notify_popped, parse_end, push_event};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::list::{List, ListEnd};
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::one_of("wherefrom", ENDS),
             Arg::one_of("whereto", ENDS),
         ])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("rpoplpush", rpoplpush)
         .arity(3)
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Moves the last element of a list to the head of another and returns it.")
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
         .args(&[Arg::key("source", 0), Arg::key("destination", 1)])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
 ];
 

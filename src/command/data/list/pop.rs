@@ -11,7 +11,7 @@ use crate::data::list::{ENDS, parse_end, pop_elements};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::list::ListEnd;
 
 /// Rows of the command table.
@@ -40,8 +40,8 @@ const KEYS: &[KeySpec] = &[KEY.flags(RW | ACCESS | DELETE)];
 const HISTORY: &[(&str, &str)] = &[("6.2.0", "Added the `count` argument.")];
 const ARGS: &[Arg] = &[Arg::key("key", 0), Arg::integer("count").since("6.2.0").optional()];
 /// A key and the elements popped from it, or null.
-pub(super) const KEY_AND_ELEMENTS: Shape =
-    Shape::OneOf(&[Shape::Null, Shape::Tuple(&[Shape::Bulk, Shape::Array(&Shape::Bulk)])]);
+pub(super) const KEY_AND_ELEMENTS: Schema =
+    Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)])]);
 
 const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
     Spec::new(name, handler)
@@ -54,7 +54,7 @@ const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spe
         .summary(summary)
         .history(HISTORY)
         .args(ARGS)
-        .reply(Shape::OneOf(&[Shape::BulkOrNull, Shape::ArrayOrNull(&Shape::Bulk)]))
+        .reply(Schema::OneOf(&[Schema::BulkOrNull, Schema::ArrayOrNull(&Schema::Bulk)]))
         .finish()
 }
 

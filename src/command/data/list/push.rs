@@ -10,7 +10,7 @@ use crate::data::list::push_event;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::list::{List, ListEnd};
 
@@ -58,7 +58,7 @@ const fn row(
         .summary(summary)
         .history(history)
         .args(ARGS)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish()
 }
 

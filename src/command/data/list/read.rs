@@ -13,7 +13,7 @@ use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::list::{List, ListRef};
 use larder_store::value::listpack::{Element, Needle};
 
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the length of a list, or 0 without the key.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("lrange", lrange)
         .arity(4)
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             "Returns a range of elements. Both ends are included, and negative indexes count from the tail.",
         )
         .args(&[Arg::key("key", 0), Arg::integer("start"), Arg::integer("stop")])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("lindex", lindex)
         .arity(3)
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             "Returns an element by its index, or null without one. Negative indexes count from the tail.",
         )
         .args(&[Arg::key("key", 0), Arg::integer("index")])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("lpos", lpos)
         .arity(-3)
@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("num-matches").token("COUNT").optional(),
             Arg::integer("len").token("MAXLEN").optional(),
         ])
-        .reply(Shape::OneOf(&[Shape::Integer, Shape::Null, Shape::Array(&Shape::Integer)]))
+        .reply(Schema::OneOf(&[Schema::Integer, Schema::Null, Schema::Array(&Schema::Integer)]))
         .finish(),
 ];
 

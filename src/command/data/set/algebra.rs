@@ -18,7 +18,7 @@ use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::key::Key;
 use larder_store::value::listpack::Element;
 use larder_store::value::set::{Set, SetRef};
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::key("key", 0).multiple(),
             Arg::integer("limit").token("LIMIT").optional(),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     read_spec("sunion", sunion)
         .complexity("O(N) where N is the number of members in all sets.")
@@ -89,7 +89,7 @@ const fn read_spec(name: &'static str, handler: Handler) -> SpecBuilder {
         .group(CommandGroup::Set)
         .since("1.0.0")
         .args(READ_ARGS)
-        .reply(Shape::Set(&Shape::Bulk))
+        .reply(Schema::Set(&Schema::Bulk))
 }
 
 const fn storing(name: &'static str, handler: Handler) -> SpecBuilder {
@@ -100,7 +100,7 @@ const fn storing(name: &'static str, handler: Handler) -> SpecBuilder {
         .group(CommandGroup::Set)
         .since("1.0.0")
         .args(STORE_ARGS)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
 }
 
 /// Sets of a request that need no allocation.

@@ -10,7 +10,7 @@ use crate::data::elements::{ScanOptions, scan_position, write_element, write_sca
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::value::ValueType;
 use larder_store::value::set::Set;
@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Adds members to a set and returns the number of new ones. Creates the key if necessary.")
         .history(&[("2.4.0", "Added support for several members.")])
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("srem", srem)
         .arity(-3)
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         )
         .history(&[("2.4.0", "Added support for several members.")])
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("smove", smove)
         .arity(4)
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Moves a member from one set to another. Returns 0 if the source does not contain it.")
         .args(&[Arg::key("source", 0), Arg::key("destination", 1), Arg::string("member")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("sismember", sismember)
         .arity(3)
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns whether a value is a member of a set.")
         .args(&[Arg::key("key", 0), Arg::string("member")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("smismember", smismember)
         .arity(-3)
@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1) for each member.")
         .summary("Returns for each of several values whether it is a member of a set.")
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
-        .reply(Shape::Array(&Shape::Integer))
+        .reply(Schema::Array(&Schema::Integer))
         .finish(),
     Spec::new("scard", scard)
         .arity(2)
@@ -87,7 +87,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the number of members in a set.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("smembers", smembers)
         .arity(2)
@@ -100,7 +100,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of members.")
         .summary("Returns all members of a set.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Set(&Shape::Bulk))
+        .reply(Schema::Set(&Schema::Bulk))
         .finish(),
     Spec::new("sscan", sscan)
         .arity(-3)
@@ -117,7 +117,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::pattern("pattern").token("MATCH").optional(),
             Arg::integer("count").token("COUNT").optional(),
         ])
-        .reply(Shape::Tuple(&[Shape::Bulk, Shape::Array(&Shape::Bulk)]))
+        .reply(Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)]))
         .finish(),
 ];
 

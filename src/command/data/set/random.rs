@@ -11,7 +11,7 @@ use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::set::Set;
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Removes and returns random members of a set. Deletes the set with its last member.")
         .history(&[("3.2.0", "Added the `count` argument.")])
         .args(&[Arg::key("key", 0), Arg::integer("count").optional().since("3.2.0")])
-        .reply(Shape::OneOf(&[Shape::BulkOrNull, Shape::Set(&Shape::Bulk)]))
+        .reply(Schema::OneOf(&[Schema::BulkOrNull, Schema::Set(&Schema::Bulk)]))
         .finish(),
     Spec::new("srandmember", srandmember)
         .arity(-2)
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Returns random members of a set. A negative count allows repetitions.")
         .history(&[("2.6.0", "Added the `count` argument.")])
         .args(&[Arg::key("key", 0), Arg::integer("count").optional().since("2.6.0")])
-        .reply(Shape::OneOf(&[Shape::BulkOrNull, Shape::Array(&Shape::Bulk)]))
+        .reply(Schema::OneOf(&[Schema::BulkOrNull, Schema::Array(&Schema::Bulk)]))
         .finish(),
 ];
 

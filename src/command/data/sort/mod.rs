@@ -22,7 +22,7 @@ use larder_base::num::parse_i64;
 use larder_base::slot::{Slot, slot_of};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use smallvec::SmallVec;
 
 mod pattern;
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             ALPHA,
             Arg::key("destination", 2).token("STORE").optional(),
         ])
-        .reply(Shape::OneOf(&[Shape::Integer, ELEMENTS]))
+        .reply(Schema::OneOf(&[Schema::Integer, ELEMENTS]))
         .finish(),
     Spec::new("sort_ro", sort_ro)
         .arity(-2)
@@ -81,7 +81,7 @@ const LIMIT: Arg =
     Arg::block("offset_count", &[Arg::integer("offset"), Arg::integer("count")]).token("LIMIT").optional();
 const ORDER: Arg = Arg::one_of("order", &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")]).optional();
 const ALPHA: Arg = Arg::flag("sorting", "ALPHA").optional();
-const ELEMENTS: Shape = Shape::Array(&Shape::BulkOrNull);
+const ELEMENTS: Schema = Schema::Array(&Schema::BulkOrNull);
 
 /// Visits the sorted key and the last STORE key.
 fn find_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {

@@ -10,7 +10,7 @@ use crate::data::stream::{BoxedStream, INVALID_ID, pairs, parse_id, parse_intege
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{NewId, StreamAddError, StreamId, Trim, TrimStrategy};
 
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::one_of("id-selector", &[Arg::flag("auto-id", "*"), Arg::string("id")]),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("xtrim", xtrim)
         .arity(-4)
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Removes the oldest entries of a stream and returns their number.")
         .history(&[("6.2.0", "Added the `MINID` and `LIMIT` options.")])
         .args(&[Arg::key("key", 0), Arg::block("trim", TRIM)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

@@ -18,7 +18,7 @@ use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{
     ConsumerGroup as Readers, ConsumerId, EntryCursor, Nack, StreamEntries, StreamId,
@@ -81,12 +81,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("count").token("COUNT").optional(),
             JUST_ID,
         ])
-        .reply(Shape::Tuple(&[Shape::Bulk, CLAIMED, Shape::Array(&Shape::Bulk)]))
+        .reply(Schema::Tuple(&[Schema::Bulk, CLAIMED, Schema::Array(&Schema::Bulk)]))
         .finish(),
 ];
 
 const JUST_ID: Arg = Arg::flag("justid", "JUSTID").optional();
-const CLAIMED: Shape = Shape::OneOf(&[Shape::Array(&ENTRY), Shape::Array(&Shape::Bulk)]);
+const CLAIMED: Schema = Schema::OneOf(&[Schema::Array(&ENTRY), Schema::Array(&Schema::Bulk)]);
 
 /// The options of XCLAIM and XAUTOCLAIM.
 struct ClaimOptions {

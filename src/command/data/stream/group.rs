@@ -13,7 +13,7 @@ use crate::data::stream::{
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{self, Stream, StreamMeta};
 
@@ -39,7 +39,7 @@ const SUBCOMMANDS: &[Spec] = &[
             Arg::flag("mkstream", "MKSTREAM").optional(),
             Arg::integer("entries-read").token("ENTRIESREAD").optional(),
         ])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("setid", setid, -5, WRITE)
         .keys(&[KEY.flags(RW | UPDATE)])
@@ -48,7 +48,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Sets the last delivered ID of a consumer group.")
         .history(&[("7.0.0", "Added the `ENTRIESREAD` option.")])
         .args(&[Arg::key("key", 0), GROUP, ID, Arg::integer("entries-read").token("ENTRIESREAD").optional()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("destroy", destroy, 4, WRITE)
         .keys(&[KEY.flags(RW | DELETE)])
@@ -56,7 +56,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of pending entries in the group.")
         .summary("Removes a consumer group. Returns 1 if it existed, else 0.")
         .args(&[Arg::key("key", 0), GROUP])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     row("createconsumer", createconsumer, 5, WRITE | DENYOOM)
         .keys(&[KEY.flags(RW | INSERT)])
@@ -64,7 +64,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Creates a consumer in a consumer group. Returns 1, or 0 if it exists.")
         .args(CONSUMER_ARGS)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     row("delconsumer", delconsumer, 5, WRITE)
         .keys(&[KEY.flags(RW | DELETE)])
@@ -72,7 +72,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of pending entries of the consumer.")
         .summary("Removes a consumer from a consumer group and returns the number of its pending entries.")
         .args(CONSUMER_ARGS)
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     help_row("5.0.0", CommandGroup::Stream, category::STREAM),
 ];

@@ -12,7 +12,7 @@ use crate::data::stream::{
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Direction, Nack, Stream, StreamId};
 
 /// Rows of the command table.
@@ -35,7 +35,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Returns the consumers of a consumer group.")
         .history(&[("7.2.0", "Added the field `inactive`. `idle` now counts from the last attempt to read.")])
         .args(&[Arg::key("key", 0), Arg::string("group")])
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     Spec::new("groups", groups)
         .arity(3)
@@ -47,7 +47,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Returns the consumer groups of a stream.")
         .history(&[("7.0.0", "Added the fields `entries-read` and `lag`.")])
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     Spec::new("stream", stream)
         .arity(-3)
@@ -72,9 +72,9 @@ const SUBCOMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .reply(Shape::Map(
-            &Shape::Bulk,
-            &Shape::OneOf(&[Shape::Integer, Shape::BulkOrNull, ENTRY, Shape::Any]),
+        .reply(Schema::Map(
+            &Schema::Bulk,
+            &Schema::OneOf(&[Schema::Integer, Schema::BulkOrNull, ENTRY, Schema::Any]),
         ))
         .finish(),
     help_row("5.0.0", CommandGroup::Stream, category::STREAM),

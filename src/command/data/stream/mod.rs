@@ -21,7 +21,7 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::stream::{
@@ -41,7 +41,7 @@ pub(crate) mod remove;
 type BoxedStream = Box<Stream>;
 
 /// An entry: its ID, and its fields and values, which are null if it was deleted.
-const ENTRY: Shape = Shape::Tuple(&[Shape::Bulk, Shape::ArrayOrNull(&Shape::Bulk)]);
+const ENTRY: Schema = Schema::Tuple(&[Schema::Bulk, Schema::ArrayOrNull(&Schema::Bulk)]);
 
 const INVALID_ID: Error = Error::Fixed("ERR Invalid stream ID specified as stream command argument");
 

@@ -12,7 +12,7 @@ use crate::data::stream::{
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Nack, StreamId};
 
@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(log(N)) for each ID, where N is the number of pending entries.")
         .summary("Acknowledges entries in a consumer group and returns how many were pending.")
         .args(&[Arg::key("key", 0), Arg::string("group"), Arg::string("id").multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("xpending", xpending)
         .arity(-3)
@@ -54,14 +54,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .reply(Shape::OneOf(&[
-            Shape::Tuple(&[
-                Shape::Integer,
-                Shape::BulkOrNull,
-                Shape::BulkOrNull,
-                Shape::ArrayOrNull(&Shape::Tuple(&[Shape::Bulk, Shape::Bulk])),
+        .reply(Schema::OneOf(&[
+            Schema::Tuple(&[
+                Schema::Integer,
+                Schema::BulkOrNull,
+                Schema::BulkOrNull,
+                Schema::ArrayOrNull(&Schema::Tuple(&[Schema::Bulk, Schema::Bulk])),
             ]),
-            Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Bulk, Shape::Integer, Shape::Integer])),
+            Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Bulk, Schema::Integer, Schema::Integer])),
         ]))
         .finish(),
 ];

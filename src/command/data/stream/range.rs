@@ -10,7 +10,7 @@ use crate::data::access::KEY;
 use crate::data::stream::{BoxedStream, ENTRY, parse_count, parse_end, parse_start, write_entries};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::stream::Direction;
 
 /// Rows of the command table.
@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the number of entries in a stream.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("xrange", xrange)
         .arity(-4)
@@ -36,7 +36,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Returns the entries of a stream within a range of IDs.")
         .history(&[("6.2.0", "Added exclusive ranges.")])
         .args(&[Arg::key("key", 0), Arg::string("start"), Arg::string("end"), COUNT])
-        .reply(Shape::ArrayOrNull(&ENTRY))
+        .reply(Schema::ArrayOrNull(&ENTRY))
         .finish(),
     Spec::new("xrevrange", xrevrange)
         .arity(-4)
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Returns the entries of a stream within a range of IDs, in reverse order.")
         .history(&[("6.2.0", "Added exclusive ranges.")])
         .args(&[Arg::key("key", 0), Arg::string("end"), Arg::string("start"), COUNT])
-        .reply(Shape::ArrayOrNull(&ENTRY))
+        .reply(Schema::ArrayOrNull(&ENTRY))
         .finish(),
 ];
 

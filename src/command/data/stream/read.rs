@@ -23,7 +23,7 @@ use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{
     ConsumerGroup as Readers, ConsumerId, Direction, IdText, Nack, Stream, StreamEntries, StreamId,
@@ -72,10 +72,10 @@ const BLOCK: Arg = Arg::integer("milliseconds").token("BLOCK").optional();
 const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key", 0).multiple(), Arg::string("id").multiple()]).token("STREAMS");
 
-const BY_STREAM: Shape = Shape::OneOf(&[
-    Shape::Null,
-    Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Array(&ENTRY)])),
-    Shape::Map(&Shape::Bulk, &Shape::Array(&ENTRY)),
+const BY_STREAM: Schema = Schema::OneOf(&[
+    Schema::Null,
+    Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Array(&ENTRY)])),
+    Schema::Map(&Schema::Bulk, &Schema::Array(&ENTRY)),
 ]);
 
 /// Positions of the parts of an XREAD or XREADGROUP request.

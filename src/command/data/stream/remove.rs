@@ -11,7 +11,7 @@ use crate::data::stream::{BoxedStream, parse_id, parse_integer};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::stream::{StreamEntries, StreamId};
 
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1) for each entry, independent of the length of the stream.")
         .summary("Removes entries from a stream by their IDs and returns how many existed.")
         .args(&[Arg::key("key", 0), Arg::string("id").multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("xsetid", xsetid)
         .arity(-3)
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("entries-added").token("ENTRIESADDED").optional().since("7.0.0"),
             Arg::string("max-deleted-id").token("MAXDELETEDID").optional().since("7.0.0"),
         ])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
 ];
 

@@ -12,7 +12,7 @@ use crate::data::access::KEY;
 use crate::data::string::{find_string, get_string};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::key::Key;
 
 /// Hexadecimal digits of a digest.
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("delifeq", delifeq)
         .arity(3)
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the length of the value.")
         .summary("Deletes a key only if it has this value.")
         .args(&[Arg::key("key", 0), Arg::string("value")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("digest", digest)
         .arity(2)
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the length of the value.")
         .summary("Returns the XXH3 hash of the value of a key, for the conditions IFDEQ and IFDNE.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
 ];
 

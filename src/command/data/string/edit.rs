@@ -15,7 +15,7 @@ use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::string_edit::StringBuffer;
 use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::key::Key;
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of bytes appended, amortized over many calls.")
         .summary("Appends to the string of a key and returns its length. Creates the key if necessary.")
         .args(&[Arg::key("key", 0), Arg::string("value")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("setrange", setrange)
         .arity(4)
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of bytes written, including the zero bytes of a gap.")
         .summary("Overwrites a string from an offset on and returns its length. Zero bytes fill a gap.")
         .args(&[Arg::key("key", 0), Arg::integer("offset"), Arg::string("value")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

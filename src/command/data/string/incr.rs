@@ -15,7 +15,7 @@ use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::ExpiryUpdate;
 
 /// Rows of the command table.
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Increments the integer value of a key by one. A missing key counts as 0.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("decr", decr)
         .arity(2)
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Decrements the integer value of a key by one. A missing key counts as 0.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("incrby", incrby)
         .arity(3)
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Increments the integer value of a key by a number. A missing key counts as 0.")
         .args(&[Arg::key("key", 0), Arg::integer("increment")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("decrby", decrby)
         .arity(3)
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Decrements the integer value of a key by a number. A missing key counts as 0.")
         .args(&[Arg::key("key", 0), Arg::integer("decrement")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("incrbyfloat", incrbyfloat)
         .arity(3)
@@ -73,7 +73,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Increments the floating-point value of a key by a number. A missing key counts as 0.")
         .args(&[Arg::key("key", 0), Arg::double("increment")])
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
 ];
 

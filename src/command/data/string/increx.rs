@@ -17,7 +17,7 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::key::Key;
 
@@ -40,9 +40,9 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("increx", increx)
         Arg::one_of("expiration", GETEX_EXPIRATION).optional(),
         Arg::flag("enx", "ENX").optional(),
     ])
-    .reply(Shape::OneOf(&[
-        Shape::Tuple(&[Shape::Integer, Shape::Integer]),
-        Shape::Tuple(&[Shape::Double, Shape::Double]),
+    .reply(Schema::OneOf(&[
+        Schema::Tuple(&[Schema::Integer, Schema::Integer]),
+        Schema::Tuple(&[Schema::Double, Schema::Double]),
     ]))
     .finish()];
 

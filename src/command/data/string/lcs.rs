@@ -19,7 +19,7 @@ use crate::dispatch::locks;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::Found;
 use larder_store::key::Key;
 
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("lcs", lcs)
         Arg::integer("min-match-len").token("MINMATCHLEN").optional(),
         Arg::flag("withmatchlen", "WITHMATCHLEN").optional(),
     ])
-    .reply(Shape::OneOf(&[Shape::Bulk, Shape::Integer, Shape::Map(&Shape::Bulk, &Shape::Any)]))
+    .reply(Schema::OneOf(&[Schema::Bulk, Schema::Integer, Schema::Map(&Schema::Bulk, &Schema::Any)]))
     .finish()];
 
 /// Size of a cell in Redis's table.

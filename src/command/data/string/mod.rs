@@ -19,7 +19,7 @@ use crate::core::context::Cx;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_store::compression::Frame;
+use larder_store::compression::CompressedValue;
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
 use larder_store::flash::cold::Cold;
 use larder_store::key::Key;
@@ -133,15 +133,15 @@ fn write_string(reply: &mut Reply, value: StoredString<'_>) {
     match value {
         StoredString::Inline(bytes) => reply.bulk_inline(bytes),
         StoredString::Shared(bytes) => reply.bulk_shared(bytes.clone()),
-        StoredString::Compressed(frame) => write_frame(reply, frame),
+        StoredString::Compressed(compressed) => write_compressed(reply, compressed),
         StoredString::Cold(cold) => write_cold(reply, cold),
     }
 }
 
 /// Expands a string into the reply.
 #[inline(never)]
-fn write_frame(reply: &mut Reply, frame: Frame<'_>) {
-    reply.bulk_with(frame.plain_bytes(), |out| frame.expand_into(out));
+fn write_compressed(reply: &mut Reply, compressed: CompressedValue<'_>) {
+    reply.bulk_with(compressed.plain_bytes(), |out| compressed.expand_into(out));
 }
 
 /// Reads a string from the disk into the reply.

@@ -13,7 +13,7 @@ use crate::data::string::set_options::{SetCondition, SetOptions};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys.")
         .summary("Returns the values of several keys atomically, null for each key without a string.")
         .args(&[Arg::key("key", 0).multiple()])
-        .reply(Shape::Array(&Shape::BulkOrNull))
+        .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
     Spec::new("mset", mset)
         .arity(-3)
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys.")
         .summary("Sets the values of several keys atomically.")
         .args(&[PAIRS])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("msetnx", msetnx)
         .arity(-3)
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of keys.")
         .summary("Sets the values of several keys atomically, only if none of the keys exists.")
         .args(&[PAIRS])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("msetex", msetex)
         .arity(-4)
@@ -73,7 +73,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::one_of("condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")]).optional(),
             Arg::one_of("expiration", SET_EXPIRATION).optional(),
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

@@ -14,7 +14,7 @@ use crate::data::string::{get_expanded, get_string, read_and_write, string_bytes
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::StoredString;
 
 /// Rows of the command table.
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the value of a key, or null without the key.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("strlen", strlen)
         .arity(2)
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the length of a string in bytes, or 0 without the key.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("getrange", getrange)
         .arity(4)
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             "Returns a part of a string. Both ends are included, and negative offsets count from the end.",
         )
         .args(RANGE)
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     Spec::new("substr", getrange)
         .arity(4)
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Returns a part of a string. Former name of GETRANGE.")
         .deprecated("2.0.0", "`GETRANGE`")
         .args(RANGE)
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
 ];
 

@@ -21,7 +21,7 @@ use crate::data::string::{get_string, kept_value, record_write, store, write_val
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::put::NewValue;
 use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::entry::Metadata;
@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                 .token("TAGS")
                 .optional(),
         ])
-        .reply(Shape::OneOf(&[Shape::Ok, Shape::BulkOrNull]))
+        .reply(Schema::OneOf(&[Schema::Ok, Schema::BulkOrNull]))
         .finish(),
     Spec::new("setnx", setnx)
         .arity(3)
@@ -84,7 +84,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Sets the value of a key only if the key does not exist.")
         .deprecated("2.6.12", "`SET` with the `NX` argument")
         .args(&[Arg::key("key", 0), Arg::string("value")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("setex", setex)
         .arity(4)
@@ -97,7 +97,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Sets the value and the time to live of a key in seconds.")
         .deprecated("2.6.12", "`SET` with the `EX` argument")
         .args(&[Arg::key("key", 0), Arg::integer("seconds"), Arg::string("value")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("psetex", psetex)
         .arity(4)
@@ -110,7 +110,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Sets the value and the time to live of a key in milliseconds.")
         .deprecated("2.6.12", "`SET` with the `PX` argument")
         .args(&[Arg::key("key", 0), Arg::integer("milliseconds"), Arg::string("value")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     Spec::new("getset", getset)
         .arity(3)
@@ -122,7 +122,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Sets the value of a key and returns the old one.")
         .deprecated("6.2.0", "`SET` with the `GET` argument")
         .args(&[Arg::key("key", 0), Arg::string("value")])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("getex", getex)
         .arity(-2)
@@ -133,7 +133,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the value of a key, and optionally sets or removes its expiration.")
         .args(&[Arg::key("key", 0), Arg::one_of("expiration", GETEX_EXPIRATION).optional()])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
     Spec::new("getdel", getdel)
         .arity(2)
@@ -144,7 +144,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the value of a key and deletes the key.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::BulkOrNull)
+        .reply(Schema::BulkOrNull)
         .finish(),
 ];
 
@@ -178,7 +178,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let expiry = options.expiry(cx.now_ms, "set")?;
     let key = cx.data.key(&args[1]);
     let fill = match options.token {
-        None => Fill::without_token(cx, &key, options.is_plain()),
+        None => Fill::without_token(cx, &key, options.is_unconditional()),
         // The reply would not say whether the fill was refused.
         Some(_) if options.get => return Err(Error::Syntax),
         Some(token) => Fill::with_token(cx, &key, token, options.tags),
@@ -315,7 +315,7 @@ pub(super) fn set_key(
     expiry: ExpiryUpdate,
     options: &SetOptions<'_>,
 ) -> Result<(), Error> {
-    let fill = Fill::without_token(cx, key, options.is_plain());
+    let fill = Fill::without_token(cx, key, options.is_unconditional());
     let found = cx.data.find_for_update(key);
     store_by_rule(cx, key, found, value, expiry, options, fill)
 }
@@ -331,7 +331,7 @@ fn with_jitter(
     let is_absolute = || {
         matches!(options.expiration, Expiration::Time(ExpiryUnit::AtSeconds | ExpiryUnit::AtMilliseconds, _))
     };
-    if cx.data.rules.is_some() && options.is_plain() && !is_absolute() {
+    if cx.data.rules.is_some() && options.is_unconditional() && !is_absolute() {
         return rule_effects::jittered(cx, key.bytes, expiry);
     }
     expiry

@@ -26,7 +26,7 @@ pub(super) fn set_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -
 
 /// Whether SET has a condition or returns the old value, as a lock or a swap needs.
 pub(super) fn has_condition_or_get(args: Args<'_>) -> bool {
-    args.len() > 3 && SetOptions::parse(args.from_index(3)).is_ok_and(|options| !options.is_plain())
+    args.len() > 3 && SetOptions::parse(args.from_index(3)).is_ok_and(|options| !options.is_unconditional())
 }
 
 /// Parses the number of an expiration option and returns it as a Unix timestamp in ms.
@@ -163,7 +163,7 @@ impl<'a> SetOptions<'a> {
 
     /// Whether the write has neither a condition nor GET, as a lock or a swap would.
     #[inline]
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn is_unconditional(&self) -> bool {
         !self.get && self.condition == SetCondition::Always
     }
 

@@ -12,7 +12,7 @@ use crate::data::zset::parse_number;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::Thresholds;
 use larder_store::value::zset::{AddOptions, SortedSet, ZaddOutcome};
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::flag("increment", "INCR").optional().since("3.0.2"),
             Arg::block("data", &[Arg::double("score"), Arg::string("member")]).multiple(),
         ])
-        .reply(Shape::OneOf(&[Shape::Integer, Shape::DoubleOrNull]))
+        .reply(Schema::OneOf(&[Schema::Integer, Schema::DoubleOrNull]))
         .finish(),
     Spec::new("zincrby", zincrby)
         .arity(4)
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary("Increments the score of a member in a sorted set. A missing member counts as 0.")
         .args(&[Arg::key("key", 0), Arg::double("increment"), Arg::string("member")])
-        .reply(Shape::DoubleOrNull)
+        .reply(Schema::DoubleOrNull)
         .finish(),
 ];
 

@@ -1,4 +1,4 @@
-//! ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD: set operations. Plain sets can take part, with a
+//! ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD: set operations. Unsorted sets can take part, with a
 //! score of 1 for each member.
 //!
 //! The inputs are borrowed from the store, and only the result is copied. The work consists of looking up each
@@ -22,7 +22,7 @@ use crate::data::zset::{
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::ValueRef;
 use larder_store::value::hash_table::element_hash;
 use larder_store::value::listpack::Element;
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity(UNION_COMPLEXITY)
         .summary("Stores the union of sorted sets in a key and returns its size.")
         .args(&[Arg::key("destination", 0), NUMKEYS, Arg::key("key", 1).multiple(), WEIGHTS, AGGREGATE])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zinter", zinter)
         .arity(-3)
@@ -74,7 +74,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity(INTER_COMPLEXITY)
         .summary("Stores the intersection of sorted sets in a key and returns its size.")
         .args(&[Arg::key("destination", 0), NUMKEYS, Arg::key("key", 1).multiple(), WEIGHTS, AGGREGATE])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zintercard", zintercard)
         .arity(-3)
@@ -85,7 +85,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N*K) where N is the size of the smallest set and K is the number of sets.")
         .summary("Returns the size of the intersection of sorted sets, up to a limit.")
         .args(&[NUMKEYS, Arg::key("key", 0).multiple(), Arg::integer("limit").token("LIMIT").optional()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zdiff", zdiff)
         .arity(-3)
@@ -109,7 +109,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             "Stores the difference of the first sorted set and the others in a key, and returns its size.",
         )
         .args(&[Arg::key("destination", 0), NUMKEYS, Arg::key("key", 1).multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -128,8 +128,10 @@ const AGGREGATE: Arg =
         .token("AGGREGATE")
         .optional();
 const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
-const MEMBERS: Shape =
-    Shape::OneOf(&[Shape::Array(&Shape::Bulk), Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Double]))]);
+const MEMBERS: Schema = Schema::OneOf(&[
+    Schema::Array(&Schema::Bulk),
+    Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double])),
+]);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ZsetOperation {
@@ -240,7 +242,7 @@ struct WeightedInput<'a> {
 enum InputMembers<'a> {
     None,
     Sorted(SortedSetRef<'a>),
-    Plain(SetRef<'a>),
+    Unsorted(SetRef<'a>),
 }
 
 impl InputMembers<'_> {
@@ -248,7 +250,7 @@ impl InputMembers<'_> {
         match self {
             Self::None => 0,
             Self::Sorted(set) => set.len(),
-            Self::Plain(set) => set.len(),
+            Self::Unsorted(set) => set.len(),
         }
     }
 
@@ -256,7 +258,7 @@ impl InputMembers<'_> {
         member.with_bytes(|bytes| match self {
             Self::None => None,
             Self::Sorted(set) => set.score(bytes),
-            Self::Plain(set) => set.contains(bytes).then_some(1.0),
+            Self::Unsorted(set) => set.contains(bytes).then_some(1.0),
         })
     }
 
@@ -271,7 +273,7 @@ impl InputMembers<'_> {
                     }
                 }
             }
-            Self::Plain(set) => {
+            Self::Unsorted(set) => {
                 for member in set.iter() {
                     if !visit(member, 1.0) {
                         break;
@@ -305,7 +307,7 @@ fn inputs<'d>(data: &'d Data<'_>, keys: &[&[u8]], weights: Option<&[f64]>) -> Ve
         let found = db.peek_live(&key, data.now_ms())?;
         match db.collection(found)? {
             ValueRef::SortedSet(set) => Some(InputMembers::Sorted(set)),
-            ValueRef::Set(set) => Some(InputMembers::Plain(set)),
+            ValueRef::Set(set) => Some(InputMembers::Unsorted(set)),
             _ => None,
         }
     };

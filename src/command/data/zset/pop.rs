@@ -17,7 +17,7 @@ use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::Thresholds;
 use larder_store::value::small_bytes::SmallBytes;
@@ -109,13 +109,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
 const WHERE: Arg = Arg::one_of("where", &[Arg::flag("min", "MIN"), Arg::flag("max", "MAX")]);
 const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
 
-const PAIRS: Shape = Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Double]));
+const PAIRS: Schema = Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double]));
 /// A flat array, or an array of pairs in RESP3 with a count.
-const POPPED: Shape =
-    Shape::OneOf(&[PAIRS, Shape::Array(&Shape::Bulk), Shape::Tuple(&[Shape::Bulk, Shape::Double])]);
-const POPPED_OF: Shape = Shape::OneOf(&[Shape::Null, Shape::Tuple(&[Shape::Bulk, PAIRS])]);
-const POPPED_ONE_OF: Shape =
-    Shape::OneOf(&[Shape::Null, Shape::Tuple(&[Shape::Bulk, Shape::Bulk, Shape::Double])]);
+const POPPED: Schema =
+    Schema::OneOf(&[PAIRS, Schema::Array(&Schema::Bulk), Schema::Tuple(&[Schema::Bulk, Schema::Double])]);
+const POPPED_OF: Schema = Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, PAIRS])]);
+const POPPED_ONE_OF: Schema =
+    Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Bulk, Schema::Double])]);
 
 /// The end from which members are popped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

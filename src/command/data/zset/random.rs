@@ -16,7 +16,7 @@ use larder_base::num::DoubleText;
 use larder_base::rng::Rng;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::ValueType;
 use larder_store::value::zset::SortedSet;
 
@@ -36,10 +36,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::block("options", &[Arg::integer("count"), Arg::flag("withscores", "WITHSCORES").optional()])
                 .optional(),
         ])
-        .reply(Shape::OneOf(&[
-            Shape::BulkOrNull,
-            Shape::Array(&Shape::Bulk),
-            Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Double])),
+        .reply(Schema::OneOf(&[
+            Schema::BulkOrNull,
+            Schema::Array(&Schema::Bulk),
+            Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double])),
         ]))
         .finish(),
     Spec::new("zscan", zscan)
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::integer("count").token("COUNT").optional(),
             Arg::flag("noscores", "NOSCORES").optional(),
         ])
-        .reply(Shape::Tuple(&[Shape::Bulk, Shape::Array(&Shape::Bulk)]))
+        .reply(Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)]))
         .finish(),
 ];
 

@@ -15,7 +15,7 @@ use crate::data::zset::{
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::zset::{LexRange, ScoreRange, SortedSet, SortedSetRef};
 
 /// Rows of the command table.
@@ -90,7 +90,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             "Returns the members of a sorted set within a lexicographical range. All scores must be equal.",
         )
         .args(&[Arg::key("key", 0), Arg::string("min"), Arg::string("max"), LIMIT])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("zrevrangebylex", zrevrangebylex)
         .arity(-4)
@@ -104,7 +104,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             "Returns the members within a lexicographical range in reverse order. All scores must be equal.",
         )
         .args(&[Arg::key("key", 0), Arg::string("max"), Arg::string("min"), LIMIT])
-        .reply(Shape::Array(&Shape::Bulk))
+        .reply(Schema::Array(&Schema::Bulk))
         .finish(),
     Spec::new("zrangestore", zrangestore)
         .arity(-5)
@@ -125,7 +125,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::flag("rev", "REV").optional(),
             LIMIT,
         ])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -137,8 +137,10 @@ const LIMIT: Arg =
 const SORT_BY: Arg =
     Arg::one_of("sortby", &[Arg::flag("byscore", "BYSCORE"), Arg::flag("bylex", "BYLEX")]).optional();
 /// Members. With scores, RESP3 has a pair for each.
-const MEMBERS: Shape =
-    Shape::OneOf(&[Shape::Array(&Shape::Bulk), Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Double]))]);
+const MEMBERS: Schema = Schema::OneOf(&[
+    Schema::Array(&Schema::Bulk),
+    Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double])),
+]);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RangeBy {

@@ -9,7 +9,7 @@ use crate::data::access::KEY;
 use crate::data::zset::{parse_lex_range, parse_score_range};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the number of members in a sorted set.")
         .args(&[Arg::key("key", 0)])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zscore", zscore)
         .arity(3)
@@ -36,7 +36,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the score of a member in a sorted set.")
         .args(&[Arg::key("key", 0), Arg::string("member")])
-        .reply(Shape::DoubleOrNull)
+        .reply(Schema::DoubleOrNull)
         .finish(),
     Spec::new("zmscore", zmscore)
         .arity(-3)
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns the scores of members in a sorted set, null for each missing one.")
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
-        .reply(Shape::Array(&Shape::DoubleOrNull))
+        .reply(Schema::Array(&Schema::DoubleOrNull))
         .finish(),
     Spec::new("zrank", zrank)
         .arity(-3)
@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary("Returns the number of members within a range of scores.")
         .args(&[Arg::key("key", 0), Arg::double("min"), Arg::double("max")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zlexcount", zlexcount)
         .arity(4)
@@ -93,7 +93,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary("Returns the number of members within a lexicographical range. All scores must be equal.")
         .args(&[Arg::key("key", 0), Arg::string("min"), Arg::string("max")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -103,8 +103,8 @@ const RANK_ARGS: &[Arg] = &[
     Arg::flag("withscore", "WITHSCORE").optional().since("7.2.0"),
 ];
 
-const RANK_REPLY: Shape =
-    Shape::OneOf(&[Shape::Integer, Shape::Null, Shape::Tuple(&[Shape::Integer, Shape::Double])]);
+const RANK_REPLY: Schema =
+    Schema::OneOf(&[Schema::Integer, Schema::Null, Schema::Tuple(&[Schema::Integer, Schema::Double])]);
 
 /// Looks up a sorted set for reading.
 fn find<'d>(cx: &'d mut Cx<'_>, key: &[u8]) -> Result<Option<SortedSetRef<'d>>, Error> {

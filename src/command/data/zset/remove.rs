@@ -13,7 +13,7 @@ use crate::data::zset::{
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
 use larder_store::value::Thresholds;
 use larder_store::value::zset::{SortedSet, SortedSetRef};
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .summary("Removes members from a sorted set and returns how many existed.")
         .history(&[("2.4.0", "Added support for several members.")])
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zremrangebyrank", zremrangebyrank)
         .arity(4)
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         )
         .summary("Removes the members within a range of ranks and returns their number.")
         .args(&[Arg::key("key", 0), Arg::integer("start"), Arg::integer("stop")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zremrangebyscore", zremrangebyscore)
         .arity(4)
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         )
         .summary("Removes the members within a range of scores and returns their number.")
         .args(&[Arg::key("key", 0), Arg::double("min"), Arg::double("max")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
     Spec::new("zremrangebylex", zremrangebylex)
         .arity(4)
@@ -71,7 +71,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         )
         .summary("Removes the members within a lexicographical range. All scores must be equal.")
         .args(&[Arg::key("key", 0), Arg::string("min"), Arg::string("max")])
-        .reply(Shape::Integer)
+        .reply(Schema::Integer)
         .finish(),
 ];
 

@@ -21,7 +21,7 @@ use crate::dispatch::prefetch::{Access, Lookahead};
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, invalidation};
 use larder_hub::pubsub::keyspace_events::Delivery;
-use larder_hub::scripting::turn::Turn;
+use larder_hub::scripting::script_lock::ScriptLockGuard;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::index::prefetch::{
@@ -68,8 +68,8 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     // EXEC and PURGE lock their shards themselves.
     let locks_itself = spec.multi == MultiRule::Exec || spec.gateway == GatewayRule::WholeCluster;
     let slot_shard = cx.data.shards_of(cx.slot.filter(|_| !locks_itself));
-    let has_plain_keys = spec.has_keys() && spec.script.is_none() && spec.hidden_keys.is_none();
-    let hashed = has_plain_keys.then(|| hash_keys(&cx.data, lookahead, spec, args));
+    let has_simple_keys = spec.has_keys() && spec.script.is_none() && spec.hidden_keys.is_none();
+    let hashed = has_simple_keys.then(|| hash_keys(&cx.data, lookahead, spec, args));
     let Some(shards) = hashed.flatten() else {
         return cx.data.lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
     };
@@ -329,15 +329,15 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     Error::BusyScript
 }
 
-/// Takes the [turn](larder_hub::scripting::turn) of scripts. The command's shards may be unlocked in between.
+/// Takes the [script lock](larder_hub::scripting::script_lock). The command's shards may be unlocked in between.
 ///
 /// # Errors
-/// As [`without_locks`], also if a long script has the turn.
+/// As [`without_locks`], also if a long script has the script lock.
 #[inline]
-pub(crate) fn take_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
-    let turn = match Turn::try_take(cx.hub) {
-        Some(turn) => turn,
-        None => wait_for_turn(cx)?,
+pub(crate) fn take_script_lock<'a>(cx: &mut Cx<'a>) -> Result<ScriptLockGuard<'a>, Error> {
+    let script_lock = match ScriptLockGuard::try_take(cx.hub) {
+        Some(script_lock) => script_lock,
+        None => wait_for_script_lock(cx)?,
     };
     // The last holder may not have evicted for its writes yet, and this one needs the room below the ceiling.
     let keyspace = &cx.hub.keyspace;
@@ -346,18 +346,18 @@ pub(crate) fn take_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
         let shard = cx.data.shard_map().any_shard(cx.now_ms);
         without_locks(cx, || keyspace.evict_after(shard, overflow_bytes))?;
     }
-    Ok(turn)
+    Ok(script_lock)
 }
 
 #[inline(never)]
-fn wait_for_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
+fn wait_for_script_lock<'a>(cx: &mut Cx<'a>) -> Result<ScriptLockGuard<'a>, Error> {
     let hub = cx.hub;
-    let Some(turn) = without_locks(cx, || Turn::wait(hub))? else {
+    let Some(script_lock) = without_locks(cx, || ScriptLockGuard::wait(hub))? else {
         return Err(wait_for_script(cx, ShardSet::ALL));
     };
     // The wait is no part of the script's running time.
     cx.worker.last_end_ns = cx.worker.clock.mono_ns();
-    Ok(turn)
+    Ok(script_lock)
 }
 
 /// Returns whether the command changes all keys of a cluster node.

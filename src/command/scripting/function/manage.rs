@@ -14,7 +14,7 @@ use larder_hub::scripting::functions::{LibraryError, RestorePolicy};
 use larder_hub::scripting::running::ScriptKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::shape::Shape;
+use larder_resp::reply_schema::Schema;
 use larder_script::functions::header;
 
 /// FUNCTION and its subcommands.
@@ -37,7 +37,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the length of the library's source code.")
         .summary("Creates a library and returns its name.")
         .args(&[Arg::flag("replace", "REPLACE").optional(), Arg::string("function-code")])
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     row("delete", delete, 3, WRITE)
         .tips(ALL_SHARDS_TIPS)
@@ -45,7 +45,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of functions.")
         .summary("Deletes a library and its functions.")
         .args(&[Arg::string("library-name")])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("flush", flush, -2, WRITE)
         .tips(ALL_SHARDS_TIPS)
@@ -53,14 +53,14 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(N) where N is the number of functions.")
         .summary("Deletes all libraries and functions.")
         .args(&[Arg::one_of("async", &[Arg::flag("async", "ASYNC"), Arg::flag("sync", "SYNC")]).optional()])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("kill", kill, 2, ALLOW_BUSY)
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .gateway(GatewayRule::AllNodes(NodeMerge::AnyOk))
         .complexity("O(1).")
         .summary("Terminates a running function that has not written.")
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     row("list", list::list, -2, 0)
         .tips(&["nondeterministic_output_order"])
@@ -72,20 +72,20 @@ const SUBCOMMANDS: &[Spec] = &[
             Arg::string("library-name-pattern").token("LIBRARYNAME").optional(),
             Arg::flag("withcode", "WITHCODE").optional(),
         ])
-        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     row("stats", list::stats, 2, ALLOW_BUSY)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")
         .summary("Returns information about the running function and the number of libraries and functions.")
-        .reply(Shape::Map(&Shape::Bulk, &Shape::Any))
+        .reply(Schema::Map(&Schema::Bulk, &Schema::Any))
         .finish(),
     row("dump", dump::dump, 2, 0)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the total length of the libraries' source code.")
         .summary("Dumps all libraries into a serialized binary payload.")
-        .reply(Shape::Bulk)
+        .reply(Schema::Bulk)
         .finish(),
     row("restore", dump::restore, -3, WRITE | DENYOOM)
         .tips(ALL_SHARDS_TIPS)
@@ -104,7 +104,7 @@ const SUBCOMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .reply(Shape::Ok)
+        .reply(Schema::Ok)
         .finish(),
     help_row("7.0.0", CommandGroup::Scripting, category::SCRIPTING),
 ];

@@ -73,7 +73,7 @@ pub struct KeyAt<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
-    Shape,
+    Schema,
     Family,
     /// Such an entry only counts the waits.
     Prefix,
@@ -92,7 +92,7 @@ impl KeyAt<'_> {
     }
 
     fn shape(self) -> EntryName {
-        self.name(Kind::Shape, shape_of(self.key))
+        self.name(Kind::Schema, shape_of(self.key))
     }
 }
 

@@ -111,7 +111,7 @@ impl InSyncSets {
             }
             let is_cut = self.table.is_link_broken(self.node.id(), process.id);
             // A copy behind a broken link can never be compared, and would block each hand-over of its slots. A resumed
-            // slot that has left the stream was lost by the member, or its blocks were dropped.
+            // slot that has left the stream was lost by the member, or its changesets were dropped.
             let lost = if is_cut {
                 replica.detached.clone()
             } else {
@@ -125,9 +125,9 @@ impl InSyncSets {
                 streams.adopt(&slots, &[(process, slots.clone())]);
                 replica.resumed = replica.resumed.union(&slots);
             }
-            // A write from before the log is in no block, so later changes would be applied to an outdated copy. Each
+            // A write from before the log is in no changeset, so later changes would be applied to an outdated copy. Each
             // such write is noted by now, because `adopt` has held its shard. The stream opens on this thread, so it
-            // has sent no block of these slots yet.
+            // has sent no changeset of these slots yet.
             replica.missed = replica.missed.union(&replica.detached.intersection(&hub.replication.missed()));
             replica.suspend(streams, process, &replica.ending_slots());
             if replica.comparing.is_none() && !replica.resumed.is_empty() && !replica.is_stalled {

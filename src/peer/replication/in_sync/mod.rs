@@ -123,7 +123,7 @@ struct Replica {
     counted: SlotSet,
     /// Counted slots of which it has every acknowledged write.
     ready: SlotSet,
-    /// Counted slots that are ready when it has applied the blocks in `ready_at`, one for each shard.
+    /// Counted slots that are ready when it has applied the changesets in `ready_at`, one for each shard.
     waiting: SlotSet,
     ready_at: Vec<u64>,
     is_stalled: bool,

@@ -2,14 +2,14 @@
 //!
 //! A message is refused if it belongs to an earlier stream, if messages before it are missing, if it is more
 //! than the replica had allowed, or if it has changes of a slot that this node's own slot table does not assign
-//! to the sender (R5). The primary then opens another stream, and continues after the blocks that were applied.
+//! to the sender (R5). The primary then opens another stream, and continues after the changesets that were applied.
 //!
-//! Changes are applied in units, so that a replica never takes a slot over with half of a transaction. A unit
+//! Changes are applied in atomic batches, so that a replica never takes a slot over with half of a transaction. An atomic batch
 //! that fails halfway ends the copies of its slots. The primary copies them again.
 //!
-//! - `units`: applies the units of some messages, on several threads
+//! - `atomic_batches`: applies the atomic batches of some messages, on several threads
 
-mod units;
+mod atomic_batches;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use bytes::Bytes;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use self::units::{Applier, Unit, UnitError};
-use crate::replication::blocks::{self, BlockPart, PartialUnit};
+use self::atomic_batches::{Applier, AtomicBatch, BatchError};
+use crate::replication::changesets::{self, ChangesetPart, PartialBatch};
 use crate::replication::checksum;
 use crate::replication::copy_target::IncomingCopy;
 use crate::replication::error::RequestRefused;
@@ -38,14 +38,14 @@ use larder_base::slot::Slot;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_store::transfer::import::{ImportError, LostKey};
+use larder_store::transfer::incoming::{ApplyError, LostKey};
 
 /// Bytes that a primary may send before they are applied. One message may exceed them.
 const CREDIT_BYTES: usize = 4 * 1024 * 1024;
 /// Messages of a primary that await their application.
 const QUEUE_MAX: usize = 1024;
-/// Longest unit: a value of the largest size, and the changes around it.
-const UNIT_MAX_BYTES: usize = 1 << 30;
+/// Longest atomic batch: a value of the largest size, and the changes around it.
+const ATOMIC_BATCH_MAX_BYTES: usize = 1 << 30;
 /// Time after the last change of a primary in which this node asks it for free memory.
 const PRESSURE_MS: u64 = 500;
 /// Time between two requests for free memory.
@@ -86,11 +86,11 @@ struct Primary {
 /// Queue of the messages of the present stream.
 struct StreamQueue {
     stream: u64,
-    messages: mpsc::Sender<QueuedBlocks>,
+    messages: mpsc::Sender<QueuedChangesets>,
     room: Arc<Semaphore>,
 }
 
-struct QueuedBlocks {
+struct QueuedChangesets {
     sequence: u64,
     /// Wall clock of the primary.
     sent_ms: u64,
@@ -108,10 +108,10 @@ struct Copies {
     present: CopiesOf,
     /// Slots of which the primary believes that this node has a copy.
     promised: SlotSet,
-    /// For each shard of the primary, the last applied block.
+    /// For each shard of the primary, the last applied changeset.
     applied: BTreeMap<u8, u64>,
-    /// Changes of units that are incomplete, by shard.
-    units: BTreeMap<u8, PartialUnit>,
+    /// Changes of atomic batches that are incomplete, by shard.
+    batches: BTreeMap<u8, PartialBatch>,
     /// Lost keys of which the primary may not know yet.
     missing: Vec<LostKey>,
     /// Number of the first of these keys within the stream, from 0.
@@ -320,8 +320,8 @@ impl ReplicaReceiver {
         copies.stream = stream;
         copies.messages = 0;
         copies.first_missing = 0;
-        // The primary sends an incomplete unit again from its first block.
-        copies.units.clear();
+        // The primary sends an incomplete atomic batch again from its first changeset.
+        copies.batches.clear();
         let wanted = SlotSet::from_ranges(slots);
         let kept = SlotSet::from_ranges(kept);
         let from = primary.process.id;
@@ -345,7 +345,7 @@ impl ReplicaReceiver {
         self.rpc.pool().threads().receiving(from).spawn(applying);
         Ok(RpcResponse::Attached {
             slots: copies.promised.to_ranges(),
-            blocks: copies.applied.iter().map(|(shard, number)| (*shard, *number)).collect(),
+            changesets: copies.applied.iter().map(|(shard, number)| (*shard, *number)).collect(),
             credit: CREDIT_BYTES as u32,
             missing: copies.missing.clone(),
         })
@@ -365,12 +365,12 @@ impl ReplicaReceiver {
         if needed.is_subset(&copies.present.complete) { Ok(()) } else { Err(None) }
     }
 
-    /// Queues [`RpcRequest::Blocks`] for the task of its stream.
+    /// Queues [`RpcRequest::Changesets`] for the task of its stream.
     ///
     /// # Errors
     /// The message was refused.
     pub fn receive(&self, from: &PeerHello, request: &RpcRequest, payload: Bytes) -> Result<(), PeerError> {
-        let RpcRequest::Blocks { stream, sequence, now_ms: sent_ms, known_missing } = *request else {
+        let RpcRequest::Changesets { stream, sequence, now_ms: sent_ms, known_missing } = *request else {
             return Err(PeerError::Undecodable);
         };
         let primary = self.primaries.lock().get(&from.node_id).map(Arc::clone);
@@ -381,8 +381,8 @@ impl ReplicaReceiver {
         let room = Arc::clone(&open.room).try_acquire_many_owned(payload.len() as u32);
         let is_queued = match room {
             Ok(room) => {
-                let blocks = QueuedBlocks { sequence, sent_ms, known_missing, payload, _room: room };
-                open.messages.try_send(blocks).is_ok()
+                let changesets = QueuedChangesets { sequence, sent_ms, known_missing, payload, _room: room };
+                open.messages.try_send(changesets).is_ok()
             }
             Err(_) => false,
         };
@@ -399,7 +399,7 @@ impl ReplicaReceiver {
         self: Arc<Self>,
         primary: Arc<Primary>,
         stream: u64,
-        mut queue: mpsc::Receiver<QueuedBlocks>,
+        mut queue: mpsc::Receiver<QueuedChangesets>,
     ) {
         let from = primary.process.id;
         let mut changes = self.ownership.subscribe_to_changes();
@@ -420,7 +420,7 @@ impl ReplicaReceiver {
                 () = self.wait_for_loss(&primary, stream, &mut changes) => false,
             };
             let mut copies = primary.copies.lock().await;
-            // A later stream has opened. It has told the primary which blocks are applied, so these messages will be
+            // A later stream has opened. It has told the primary which changesets are applied, so these messages will be
             // sent again.
             if copies.stream != stream {
                 return;
@@ -519,20 +519,20 @@ impl ReplicaReceiver {
         Err(None)
     }
 
-    /// Applies the next messages of a stream. They count only if all their units are applied.
+    /// Applies the next messages of a stream. They count only if all their atomic batches are applied.
     async fn apply_messages(
         &self,
         copies: &mut Copies,
         from: NodeId,
-        messages: &[QueuedBlocks],
+        messages: &[QueuedChangesets],
     ) -> Result<(), Refusal> {
-        let mut units = Vec::new();
+        let mut batches = Vec::new();
         for (message, sequence) in messages.iter().zip(copies.messages..) {
             // Messages are lost when a connection breaks, and later changes must not be applied without them (R5).
             if message.sequence != sequence {
-                return Err(Some(PeerError::MissingBlocks));
+                return Err(Some(PeerError::MissingChangesets));
             }
-            self.collect_units(copies, message, &mut units)?;
+            self.collect_batches(copies, message, &mut batches)?;
         }
         let applier = Applier {
             hub: Arc::clone(&self.hub),
@@ -541,7 +541,7 @@ impl ReplicaReceiver {
             flash_allowance: Arc::clone(&copies.flash_allowance),
         };
         let mut result = Ok(());
-        for outcome in applier.apply(self.rpc.pool().threads(), units).await {
+        for outcome in applier.apply(self.rpc.pool().threads(), batches).await {
             // Each group has made progress of its own, which the next stream must not repeat.
             copies.applied.extend(outcome.applied);
             result = result.and(self.note_missing(copies, outcome.lost_keys));
@@ -554,12 +554,12 @@ impl ReplicaReceiver {
         self.update_slots(copies, from)
     }
 
-    /// Appends the units that end in a message.
-    fn collect_units(
+    /// Appends the atomic batches that end in a message.
+    fn collect_batches(
         &self,
         copies: &mut Copies,
-        message: &QueuedBlocks,
-        units: &mut Vec<Unit>,
+        message: &QueuedChangesets,
+        batches: &mut Vec<AtomicBatch>,
     ) -> Result<(), Refusal> {
         // A response may be lost, so lost keys are repeated until the primary confirms that it knows them.
         let known = message.known_missing.saturating_sub(copies.first_missing) as usize;
@@ -568,39 +568,46 @@ impl ReplicaReceiver {
             copies.pressure_until_ns = self.hub.clock.mono_ns() + PRESSURE_MS * 1_000_000;
         }
         let received_ms = self.hub.clock.wall_ms();
-        for part in blocks::parts(&message.payload) {
-            let BlockPart { shard, ends_unit, number, changes } = part.ok_or(Some(PeerError::Undecodable))?;
-            let begun = copies.units.remove(&shard);
-            if begun.as_ref().map_or(0, PartialUnit::bytes) + changes.len() > UNIT_MAX_BYTES {
+        for part in changesets::parts(&message.payload) {
+            let ChangesetPart { shard, ends_batch, number, changes } =
+                part.ok_or(Some(PeerError::Undecodable))?;
+            let begun = copies.batches.remove(&shard);
+            if begun.as_ref().map_or(0, PartialBatch::bytes) + changes.len() > ATOMIC_BATCH_MAX_BYTES {
                 return Err(Some(PeerError::ReplicationOverload));
             }
             let chunks = match begun {
-                // Most units fit into one part, and need no copy of their bytes.
-                None if ends_unit => vec![message.payload.slice_ref(changes)],
+                // Most atomic batches fit into one part, and need no copy of their bytes.
+                None if ends_batch => vec![message.payload.slice_ref(changes)],
                 begun => {
-                    let mut unit = begun.unwrap_or_default();
-                    unit.push(changes);
-                    if !ends_unit {
-                        copies.units.insert(shard, unit);
+                    let mut batch = begun.unwrap_or_default();
+                    batch.push(changes);
+                    if !ends_batch {
+                        copies.batches.insert(shard, batch);
                         continue;
                     }
-                    unit.into_chunks()
+                    batch.into_chunks()
                 }
             };
-            units.push(Unit { shard, block: number, chunks, sent_ms: message.sent_ms, received_ms });
+            batches.push(AtomicBatch {
+                shard,
+                changeset: number,
+                chunks,
+                sent_ms: message.sent_ms,
+                received_ms,
+            });
         }
         Ok(())
     }
 
-    fn refusal(&self, copies: &Copies, from: NodeId, error: UnitError) -> Refusal {
+    fn refusal(&self, copies: &Copies, from: NodeId, error: BatchError) -> Refusal {
         match error {
-            UnitError::Undecodable
-            | UnitError::Import(ImportError::Malformed(_) | ImportError::OutOfSequence) => {
+            BatchError::Undecodable
+            | BatchError::Apply(ApplyError::Malformed(_) | ApplyError::OutOfSequence) => {
                 Some(PeerError::Undecodable)
             }
-            UnitError::Import(ImportError::UnexpectedSlot(_)) => Some(PeerError::ForeignSlot),
-            UnitError::Import(ImportError::OutOfMemory) => None,
-            UnitError::Unclaimed(slots) => {
+            BatchError::Apply(ApplyError::UnexpectedSlot(_)) => Some(PeerError::ForeignSlot),
+            BatchError::Apply(ApplyError::OutOfMemory) => None,
+            BatchError::Unclaimed(slots) => {
                 // The primary may not know yet that a promised slot has a new owner.
                 let known = copies.promised.union(&self.ownership.copies_of(from).complete);
                 (!slots.is_subset(&known)).then_some(PeerError::ForeignSlot)

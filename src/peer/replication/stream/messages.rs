@@ -1,19 +1,19 @@
-//! The messages of a stream: the blocks that go into the next one, and those that count as applied after a response.
+//! The messages of a stream: the changesets that go into the next one, and those that count as applied after a response.
 
 use std::time::Duration;
 
 use super::{KEEPALIVE_MS, MESSAGE_BYTES, SentMessage, ShardPosition, Stream};
-use crate::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
+use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
 use larder_base::slot::Slot;
 use larder_store::keyspace::Keyspace;
-use larder_store::transfer::block::BlockReader;
+use larder_store::transfer::changeset::ChangesetReader;
 
-/// Longest wait for the lock of a shard. Its blocks are sent later if a command holds it for longer.
+/// Longest wait for the lock of a shard. Its changesets are sent later if a command holds it for longer.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 
 impl Stream {
     /// Appends the changes of the next message to `payload`. Returns false if there is nothing to send, or no credit.
-    /// `sealed` has the next block of each shard. Slots leave the stream if blocks with their changes were
+    /// `sealed` has the next changeset of each shard. Slots leave the stream if changesets with their changes were
     /// dropped.
     pub(crate) fn next_message(
         &mut self,
@@ -25,11 +25,11 @@ impl Stream {
         if !self.is_open || self.in_flight_bytes >= self.credit {
             return false;
         }
-        let mut message = SentMessage { sent_ns: now_ns, bytes: 0, blocks: Vec::new() };
+        let mut message = SentMessage { sent_ns: now_ns, bytes: 0, changesets: Vec::new() };
         let start = payload.len();
-        // The position of its shard is already behind this block, so later blocks would overtake its rest.
-        if let Some((shard, reader)) = self.split_block.take() {
-            self.add_block(keyspace, shard, reader, payload, &mut message.blocks);
+        // The position of its shard is already behind this changeset, so later changesets would overtake its rest.
+        if let Some((shard, reader)) = self.split_changeset.take() {
+            self.add_changeset(keyspace, shard, reader, payload, &mut message.changesets);
         }
         let shards = self.shards.len();
         // Each message begins behind the last shard of the one before, or a busy shard would starve the later ones.
@@ -37,8 +37,8 @@ impl Stream {
             if payload.len() >= MESSAGE_BYTES {
                 break;
             }
-            self.add_blocks(keyspace, shard, sealed[shard], payload, &mut message.blocks);
-            // The log has dropped blocks that the replica needs. The next stream sends the blocks of this message
+            self.add_changesets(keyspace, shard, sealed[shard], payload, &mut message.changesets);
+            // The log has dropped changesets that the replica needs. The next stream sends the changesets of this message
             // again.
             if !self.is_open {
                 return false;
@@ -47,18 +47,18 @@ impl Stream {
         }
         let is_idle = self.in_flight.is_empty();
         if payload.len() == start {
-            // These blocks have no changes for the replica, so they need no message. But they must not count before the
-            // messages in flight, because a block number stands for all earlier blocks, too.
+            // These changesets have no changes for the replica, so they need no message. But they must not count before the
+            // messages in flight, because a changeset number stands for all earlier changesets, too.
             match self.in_flight.back_mut() {
-                Some(last) => last.blocks.append(&mut message.blocks),
-                None => self.count_applied(&message.blocks),
+                Some(last) => last.changesets.append(&mut message.changesets),
+                None => self.count_applied(&message.changesets),
             }
             self.is_caught_up |= is_idle;
             if !is_idle || now_ns < self.sent_ns + KEEPALIVE_MS * 1_000_000 {
                 return false;
             }
-            // The message is a heartbeat, and its blocks have been counted above.
-            message.blocks.clear();
+            // The message is a heartbeat, and its changesets have been counted above.
+            message.changesets.clear();
         }
         // A replica that had everything has not stalled, however long ago its last response was.
         if std::mem::take(&mut self.is_caught_up) {
@@ -72,7 +72,7 @@ impl Stream {
         true
     }
 
-    fn add_blocks(
+    fn add_changesets(
         &mut self,
         keyspace: &Keyspace,
         shard: usize,
@@ -85,36 +85,37 @@ impl Stream {
         if next == 0 || next >= end {
             return;
         }
-        let Some(blocks) = keyspace.try_lock_for(shard, BUSY_WAIT).map(|shard| shard.blocks_from(next))
+        let Some(changesets) =
+            keyspace.try_lock_for(shard, BUSY_WAIT).map(|shard| shard.changesets_from(next))
         else {
             return;
         };
-        let Some(blocks) = blocks else {
-            // The log has dropped blocks that the replica needs. The slots of one shard are not adjacent, and would split
+        let Some(changesets) = changesets else {
+            // The log has dropped changesets that the replica needs. The slots of one shard are not adjacent, and would split
             // the slot table into thousands of ranges. So all slots of its database leave; their next copy is only the
             // difference.
             let is_lost = |slot: &Slot| keyspace.map_of(slot.database()).database_shards().contains(&shard);
             self.remove_slots(keyspace, &self.slots.iter().filter(is_lost).collect());
             return self.close();
         };
-        for block in blocks.into_iter().take_while(|block| block.number < end) {
+        for changeset in changesets.into_iter().take_while(|changeset| changeset.number < end) {
             if payload.len() >= MESSAGE_BYTES {
                 return;
             }
-            self.add_block(keyspace, shard, BlockReader::new(block), payload, ends);
+            self.add_changeset(keyspace, shard, ChangesetReader::new(changeset), payload, ends);
         }
     }
 
-    /// Adds the rest of a block, or as much as fills the message.
-    fn add_block(
+    /// Adds the rest of a changeset, or as much as fills the message.
+    fn add_changeset(
         &mut self,
         keyspace: &Keyspace,
         shard: usize,
-        mut reader: BlockReader,
+        mut reader: ChangesetReader,
         payload: &mut Vec<u8>,
         ends: &mut Vec<(u8, u64)>,
     ) {
-        debug_assert!(self.split_block.is_none(), "a split block ends its message");
+        debug_assert!(self.split_changeset.is_none(), "a split changeset ends its message");
         let start = payload.len() + PART_HEAD_BYTES;
         payload.resize(start, 0);
         let select =
@@ -123,21 +124,22 @@ impl Stream {
             put_change(slot, record, payload);
             payload.len() < MESSAGE_BYTES
         });
-        let number = reader.block().number;
-        let ends_unit = is_complete && reader.block().ends_unit;
-        self.split_block = (!is_complete).then_some((shard, reader));
+        let number = reader.changeset().number;
+        let ends_batch = is_complete && reader.changeset().ends_batch;
+        self.split_changeset = (!is_complete).then_some((shard, reader));
         let position = &mut self.shards[shard];
         position.next = number + 1;
-        // The end of a unit is sent even without changes, or the replica would never apply the parts that it has.
-        if payload.len() > start || ends_unit && position.is_unit_open {
-            position.is_unit_open = !ends_unit;
-            let head = BlockPart { shard: shard as u8, ends_unit, number, changes: &payload[start..] }.head();
+        // The end of an atomic batch is sent even without changes, or the replica would never apply the parts that it has.
+        if payload.len() > start || ends_batch && position.is_batch_open {
+            position.is_batch_open = !ends_batch;
+            let head =
+                ChangesetPart { shard: shard as u8, ends_batch, number, changes: &payload[start..] }.head();
             payload[start - PART_HEAD_BYTES..start].copy_from_slice(&head);
         } else {
             payload.truncate(start - PART_HEAD_BYTES);
         }
-        // The replica applies whole units only, so a block within one does not count as applied.
-        if ends_unit {
+        // The replica applies whole atomic batches only, so a changeset within one does not count as applied.
+        if ends_batch {
             ends.push((shard as u8, number));
         }
     }
@@ -150,7 +152,7 @@ impl Stream {
         for _ in first..messages.min(self.next_sequence) {
             let Some(message) = self.in_flight.pop_front() else { break };
             self.in_flight_bytes -= message.bytes;
-            self.count_applied(&message.blocks);
+            self.count_applied(&message.changesets);
             self.progress_ns = now_ns;
             self.is_caught_up = self.in_flight.is_empty();
             self.is_excused = false;
@@ -162,10 +164,10 @@ impl Stream {
         self.credit = credit;
     }
 
-    fn count_applied(&mut self, blocks: &[(u8, u64)]) {
-        for &(shard, number) in blocks {
+    fn count_applied(&mut self, changesets: &[(u8, u64)]) {
+        for &(shard, number) in changesets {
             let position = &mut self.shards[usize::from(shard)];
-            debug_assert!(number < position.next, "only a block that was sent is acknowledged");
+            debug_assert!(number < position.next, "only a changeset that was sent is acknowledged");
             position.applied = position.applied.max(number);
             self.report_applied(usize::from(shard));
         }

@@ -1,10 +1,10 @@
-//! Stream of changes to one replica: its slots, the blocks that the replica has, and the messages on their way.
+//! Stream of changes to one replica: its slots, the changesets that the replica has, and the messages on their way.
 //!
-//! The replica gets the blocks of each shard in order, but only the changes of its own slots. A block without
-//! such changes is not sent, and counts as applied with the blocks before it. A message that is lost or refused
-//! ends the stream. The next one continues after the blocks that the replica has applied.
+//! The replica gets the changesets of each shard in order, but only the changes of its own slots. A changeset without
+//! such changes is not sent, and counts as applied with the changesets before it. A message that is lost or refused
+//! ends the stream. The next one continues after the changesets that the replica has applied.
 //!
-//! - `messages`: fills the messages with blocks, and counts the blocks that the replica acknowledges
+//! - `messages`: fills the messages with changesets, and counts the changesets that the replica acknowledges
 
 mod messages;
 #[cfg(test)]
@@ -16,9 +16,9 @@ use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::block::BlockReader;
+use larder_store::transfer::changeset::ChangesetReader;
 
-/// Approximate length of a message. Longer blocks are split.
+/// Approximate length of a message. Longer changesets are split.
 pub const MESSAGE_BYTES: usize = 256 * 1024;
 /// Time without messages after which an empty one is sent, so that each side notices if the other is gone.
 pub(crate) const KEEPALIVE_MS: u64 = 2_000;
@@ -37,7 +37,7 @@ pub struct Stream {
     pub slots: SlotSet,
     /// Slots for which replies wait for the replica. It keeps its copies of them, also without further changes.
     pub counted: SlotSet,
-    /// Shards in which the replica lacks slots for which replies wait, as bits. No block counts as applied
+    /// Shards in which the replica lacks slots for which replies wait, as bits. No changeset counts as applied
     /// there.
     lacking: ShardSet,
     shards: Vec<ShardPosition>,
@@ -49,37 +49,37 @@ pub struct Stream {
     pub next_sequence: u64,
     /// Number of lost keys that the replica has reported in this stream.
     pub known_missing: u64,
-    /// A block that continues in the next message, and its shard.
-    split_block: Option<(usize, BlockReader)>,
+    /// A changeset that continues in the next message, and its shard.
+    split_changeset: Option<(usize, ChangesetReader)>,
     /// The shard with which the next message begins.
     first_shard: usize,
     /// Last time at which the replica had everything or made progress, on the monotonic clock.
     pub progress_ns: u64,
     /// Whether a pause of this node was left out since then.
     is_excused: bool,
-    /// Blocks that the replica has not applied, one for each shard, and a time at which they were sealed already.
+    /// Changesets that the replica has not applied, one for each shard, and a time at which they were sealed already.
     checkpoint: (Vec<u64>, u64),
     /// Whether the replica had everything when the last message was built or acknowledged.
     is_caught_up: bool,
     /// Time of the last message, on the monotonic clock.
     sent_ns: u64,
-    /// Blocks that the replica has applied since the last call of [`Stream::take_applied`].
+    /// Changesets that the replica has applied since the last call of [`Stream::take_applied`].
     applied: Vec<(u8, u64)>,
 }
 
 /// Progress in the log of one shard.
 #[derive(Clone, Copy, Debug, Default)]
 struct ShardPosition {
-    /// The next block to send; 0 if the stream has no slot of the shard.
+    /// The next changeset to send; 0 if the stream has no slot of the shard.
     next: u64,
-    /// The last block that the replica has applied.
+    /// The last changeset that the replica has applied.
     applied: u64,
-    /// Block with keys that the replica has lost. Earlier blocks do not count as applied.
+    /// Changeset with keys that the replica has lost. Earlier changesets do not count as applied.
     repaired_by: u64,
-    /// First block behind a copy that is being completed. It waits until the slots have joined.
+    /// First changeset behind a copy that is being completed. It waits until the slots have joined.
     held: Option<u64>,
-    /// The replica has the beginning of a unit.
-    is_unit_open: bool,
+    /// The replica has the beginning of an atomic batch.
+    is_batch_open: bool,
 }
 
 #[derive(Debug)]
@@ -87,8 +87,8 @@ struct SentMessage {
     /// On the monotonic clock.
     sent_ns: u64,
     bytes: usize,
-    /// Blocks that the replica has applied after this message: shards and numbers.
-    blocks: Vec<(u8, u64)>,
+    /// Changesets that the replica has applied after this message: shards and numbers.
+    changesets: Vec<(u8, u64)>,
 }
 
 impl Stream {
@@ -108,7 +108,7 @@ impl Stream {
             credit: 0,
             next_sequence: 0,
             known_missing: 0,
-            split_block: None,
+            split_changeset: None,
             first_shard: 0,
             progress_ns: now_ns,
             is_excused: false,
@@ -125,30 +125,30 @@ impl Stream {
         self.opening = 0;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
-        self.split_block = None;
+        self.split_changeset = None;
     }
 
-    /// Opens a stream with this number. The replica has copies of these slots, and has applied these blocks.
-    pub fn open(&mut self, number: u64, slots: &SlotSet, blocks: &[(u8, u64)], credit: usize) {
+    /// Opens a stream with this number. The replica has copies of these slots, and has applied these changesets.
+    pub fn open(&mut self, number: u64, slots: &SlotSet, changesets: &[(u8, u64)], credit: usize) {
         self.close();
-        // The replica has lost copies for which replies may wait. No block counts until `set_counted` has found their
+        // The replica has lost copies for which replies may wait. No changeset counts until `set_counted` has found their
         // shards.
         if !self.slots.is_subset(slots) {
             self.lacking = ShardSet::ALL;
         }
         self.slots = self.slots.intersection(slots);
-        for &(shard, applied) in blocks {
+        for &(shard, applied) in changesets {
             if let Some(position) = self.shards.get_mut(usize::from(shard)).filter(|known| known.next != 0) {
-                // The replica may have applied blocks whose response was lost, and must not get them twice. It does not
-                // know of blocks without changes for it, so its number may also be lower. It cannot have a block that
+                // The replica may have applied changesets whose response was lost, and must not get them twice. It does not
+                // know of changesets without changes for it, so its number may also be lower. It cannot have a changeset that
                 // was not sent.
                 position.applied = position.applied.max(applied.min(position.next - 1));
             }
         }
         for position in self.shards.iter_mut().filter(|known| known.next != 0) {
             position.next = position.applied + 1;
-            // The replica drops its incomplete units when a stream opens.
-            position.is_unit_open = false;
+            // The replica drops its incomplete atomic batches when a stream opens.
+            position.is_batch_open = false;
         }
         for shard in 0..self.shards.len() {
             self.report_applied(shard);
@@ -178,24 +178,24 @@ impl Stream {
         }
     }
 
-    /// Holds the blocks of a shard from `first` on, until [`Stream::join`] or [`Stream::release`].
+    /// Holds the changesets of a shard from `first` on, until [`Stream::join`] or [`Stream::release`].
     pub fn hold(&mut self, shard: usize, first: u64) {
-        debug_assert!(first > 0, "blocks are numbered from 1");
+        debug_assert!(first > 0, "changesets are numbered from 1");
         self.shards[shard].held = Some(first);
     }
 
-    /// Sends held blocks, without those of the slots that were to join.
+    /// Sends held changesets, without those of the slots that were to join.
     pub fn release(&mut self) {
         for position in &mut self.shards {
             position.held = None;
         }
     }
 
-    /// Adds slots of which the replica has a copy up to the held blocks. Returns false while earlier blocks are
+    /// Adds slots of which the replica has a copy up to the held changesets. Returns false while earlier changesets are
     /// missing there.
     pub fn join(&mut self, slots: &SlotSet) -> bool {
-        // Earlier blocks may have changes of the joining slots, logged for another replica. The copy includes these. If
-        // the slots joined while such a block can still be sent, the replica would apply its changes twice.
+        // Earlier changesets may have changes of the joining slots, logged for another replica. The copy includes these. If
+        // the slots joined while such a changeset can still be sent, the replica would apply its changes twice.
         let is_missing = |position: &ShardPosition| {
             position.held.is_some_and(|first| position.next != 0 && position.applied + 1 < first)
         };
@@ -216,13 +216,13 @@ impl Stream {
         true
     }
 
-    /// Adds slots that this node has taken over with the same keys as the replica. Their changes begin with the blocks
+    /// Adds slots that this node has taken over with the same keys as the replica. Their changes begin with the changesets
     /// in `first`: shards and numbers. The next stream tells the replica.
     pub fn adopt(&mut self, slots: &SlotSet, first: impl Iterator<Item = (usize, u64)>) {
         for (shard, first) in first {
             let position = &mut self.shards[shard];
             if position.next == 0 {
-                // A first copy in this shard may need the log from an earlier block on.
+                // A first copy in this shard may need the log from an earlier changeset on.
                 position.next = position.held.unwrap_or(first).min(first);
                 position.applied = position.next - 1;
             }
@@ -231,7 +231,7 @@ impl Stream {
         self.close();
     }
 
-    /// Time since some block was sealed that the replica has not applied. It is as exact as the calls are frequent.
+    /// Time since some changeset was sealed that the replica has not applied. It is as exact as the calls are frequent.
     pub(crate) fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady progress, but less
         // than the primary, shows a growing lag.
@@ -241,33 +241,33 @@ impl Stream {
         now_ns.saturating_sub(self.checkpoint.1)
     }
 
-    /// Whether blocks of a shard wait for a first copy.
+    /// Whether changesets of a shard wait for a first copy.
     pub(crate) fn is_held(&self, shard: usize) -> bool {
         self.shards[shard].held.is_some()
     }
 
-    /// Records that a block repairs a key that the replica has lost.
-    pub(crate) fn note_repair(&mut self, shard: usize, block: u64) {
+    /// Records that a changeset repairs a key that the replica has lost.
+    pub(crate) fn note_repair(&mut self, shard: usize, changeset: u64) {
         let position = &mut self.shards[shard];
-        position.repaired_by = position.repaired_by.max(block);
+        position.repaired_by = position.repaired_by.max(changeset);
     }
 
-    /// The first block that the replica may still need from the log of a shard.
+    /// The first changeset that the replica may still need from the log of a shard.
     pub(crate) fn first_needed(&self, shard: usize) -> Option<u64> {
         let position = self.shards[shard];
         let next = (position.next != 0).then_some(position.applied + 1);
         next.into_iter().chain(position.held).min()
     }
 
-    /// Whether the replica has applied these blocks, one for each shard.
-    pub(crate) fn has_applied(&self, blocks: &[u64]) -> bool {
-        let is_applied = |(position, block): (&ShardPosition, &u64)| {
-            position.next == 0 || position.applied >= (*block).max(position.repaired_by)
+    /// Whether the replica has applied these changesets, one for each shard.
+    pub(crate) fn has_applied(&self, changesets: &[u64]) -> bool {
+        let is_applied = |(position, changeset): (&ShardPosition, &u64)| {
+            position.next == 0 || position.applied >= (*changeset).max(position.repaired_by)
         };
-        self.shards.iter().zip(blocks).all(is_applied)
+        self.shards.iter().zip(changesets).all(is_applied)
     }
 
-    /// Whether there are changes that the replica has not applied. `sealed` has the next block of each shard.
+    /// Whether there are changes that the replica has not applied. `sealed` has the next changeset of each shard.
     pub(crate) fn is_behind(&self, sealed: &[u64]) -> bool {
         let is_unsent = |(position, end): (&ShardPosition, &u64)| {
             position.next != 0 && position.next < position.held.unwrap_or(*end).min(*end)
@@ -312,18 +312,18 @@ impl Stream {
         }
     }
 
-    /// Reports the last applied block of a shard, unless the replica lacks keys there.
+    /// Reports the last applied changeset of a shard, unless the replica lacks keys there.
     fn report_applied(&mut self, shard: usize) {
         let ShardPosition { next, applied, repaired_by, .. } = self.shards[shard];
         // A report releases replies in all slots of the shard. It must wait while the replica could take one of them
         // over without a key, or with an old copy.
-        debug_assert!(next == 0 || applied < next, "a block is applied only after it was sent");
+        debug_assert!(next == 0 || applied < next, "a changeset is applied only after it was sent");
         if next != 0 && applied >= repaired_by && !self.lacking.contains(shard) {
             self.applied.push((shard as u8, applied));
         }
     }
 
-    /// The blocks that the replica has applied since the last call: shards and numbers.
+    /// The changesets that the replica has applied since the last call: shards and numbers.
     pub(crate) fn take_applied(&mut self) -> Vec<(u8, u64)> {
         std::mem::take(&mut self.applied)
     }

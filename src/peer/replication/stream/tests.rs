@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{KEEPALIVE_MS, MESSAGE_BYTES, Stream};
-use crate::replication::blocks::{changes, parts};
+use crate::replication::changesets::{changes, parts};
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::db::{ExpiryUpdate, NewString};
@@ -24,7 +24,7 @@ struct Scene {
     messages: u64,
     /// Changes that the replica has received, by slot.
     received: BTreeMap<Slot, usize>,
-    /// The last unit that the replica has applied.
+    /// The last atomic batch that the replica has applied.
     applied: Option<u64>,
 }
 
@@ -36,7 +36,7 @@ impl Scene {
         let first = keyspace.lock(0).log_slots(&numbers);
         let mut stream = Stream::new(1, 1, 0);
         stream.hold(0, first);
-        assert!(stream.join(&SlotSet::from_iter([slots[0]])), "there are no earlier blocks");
+        assert!(stream.join(&SlotSet::from_iter([slots[0]])), "there are no earlier changesets");
         let mut own = SlotSet::default();
         own.insert(slots[0]);
         stream.open(1, &own, &[], CREDIT);
@@ -45,7 +45,7 @@ impl Scene {
         Self { keyspace, stream, slots, now_ns: 0, messages: 0, received, applied: None }
     }
 
-    /// Writes a key and seals the block. Returns its number.
+    /// Writes a key and seals the changeset. Returns its number.
     fn write(&mut self, key: &str, length: usize) -> u64 {
         let key = self.keyspace.shard_map().key(key.as_bytes());
         let value = vec![b'v'; length];
@@ -71,22 +71,22 @@ impl Scene {
         if !is_lost {
             assert_eq!(sequence, self.messages, "the messages are numbered");
             self.messages += 1;
-            let mut unit = Vec::new();
+            let mut batch = Vec::new();
             for part in parts(&payload) {
                 let part = part.expect("a valid part");
-                unit.extend_from_slice(part.changes);
-                if part.ends_unit {
+                batch.extend_from_slice(part.changes);
+                if part.ends_batch {
                     self.applied = Some(part.number);
                 }
             }
-            for change in changes(&unit).map_while(|change| change) {
+            for change in changes(&batch).map_while(|change| change) {
                 *self.received.entry(change.0).or_default() += 1;
             }
         }
         Some(payload.len())
     }
 
-    /// The replica acknowledges all messages. Returns the last block that counts as applied.
+    /// The replica acknowledges all messages. Returns the last changeset that counts as applied.
     fn acknowledge(&mut self) -> Option<u64> {
         self.stream.record_applied(self.messages, CREDIT, self.now_ns);
         self.stream.take_applied().last().map(|(_, number)| *number)
@@ -94,8 +94,8 @@ impl Scene {
 
     fn reopen(&mut self) {
         let slots = self.stream.slots.clone();
-        let blocks = self.applied.map(|number| (0, number));
-        self.stream.open(self.stream.number + 1, &slots, blocks.as_slice(), CREDIT);
+        let changesets = self.applied.map(|number| (0, number));
+        self.stream.open(self.stream.number + 1, &slots, changesets.as_slice(), CREDIT);
         self.messages = 0;
     }
 }
@@ -105,10 +105,10 @@ fn a_replica_receives_only_changes_of_its_slots() {
     let mut scene = Scene::new();
     let other = scene.write("b", 1);
     assert_eq!(scene.send(false), None, "there is no message without changes");
-    assert_eq!(scene.acknowledge(), Some(other), "the block counts all the same");
+    assert_eq!(scene.acknowledge(), Some(other), "the changeset counts all the same");
     scene.write("a", 1);
     assert!(scene.send(false).is_some());
-    // This block counts when the message before it is applied.
+    // This changeset counts when the message before it is applied.
     let last = scene.write("b", 1);
     assert_eq!(scene.send(false), None);
     assert!(scene.stream.awaits_response_since().is_some());
@@ -133,13 +133,13 @@ fn lost_messages_are_sent_again() {
 }
 
 #[test]
-fn blocks_of_a_joining_slot_are_held() {
+fn changesets_of_a_joining_slot_are_held() {
     let mut scene = Scene::new();
     let before = scene.write("a", 1);
     scene.stream.hold(0, before + 1);
     scene.write("b", 1);
     let joining = SlotSet::from_iter([scene.slots[1]]);
-    assert!(!scene.stream.join(&joining), "the replica lacks the first block");
+    assert!(!scene.stream.join(&joining), "the replica lacks the first changeset");
     assert!(scene.send(false).is_some());
     assert_eq!(scene.acknowledge(), Some(before));
     assert!(scene.stream.join(&joining));
@@ -163,38 +163,38 @@ fn a_repaired_key_delays_the_acknowledgement() {
 
 /// Otherwise, replies would leave although the replica could take the slot over with an old copy.
 #[test]
-fn no_block_counts_while_the_replica_lacks_a_counted_slot() {
+fn no_changeset_counts_while_the_replica_lacks_a_counted_slot() {
     let mut scene = Scene::new();
     let mut counted = SlotSet::default();
     for slot in &scene.slots {
         counted.insert(*slot);
     }
     scene.stream.set_counted(&counted, |_| 0);
-    let block = scene.write("a", 1);
+    let changeset = scene.write("a", 1);
     assert!(scene.send(false).is_some());
     assert_eq!(scene.acknowledge(), None);
-    assert!(scene.stream.has_applied(&[block]));
+    assert!(scene.stream.has_applied(&[changeset]));
     scene.stream.set_counted(&scene.stream.slots.clone(), |_| 0);
-    assert_eq!(scene.acknowledge(), Some(block), "the slot table no longer lists the replica there");
+    assert_eq!(scene.acknowledge(), Some(changeset), "the slot table no longer lists the replica there");
 }
 
 #[test]
-fn long_blocks_are_split_and_wait_for_credit() {
+fn long_changesets_are_split_and_wait_for_credit() {
     let mut scene = Scene::new();
-    let block = scene.write("a", 2 * CREDIT);
+    let changeset = scene.write("a", 2 * CREDIT);
     let mut lengths = Vec::new();
-    while scene.applied != Some(block) {
+    while scene.applied != Some(changeset) {
         match scene.send(false) {
             Some(length) => lengths.push(length),
             None => {
                 assert!(lengths.iter().sum::<usize>() >= CREDIT, "credit is left");
-                assert_eq!(scene.acknowledge(), None, "the unit is incomplete");
+                assert_eq!(scene.acknowledge(), None, "the batch is incomplete");
                 lengths.clear();
             }
         }
         assert!(lengths.iter().all(|length| *length <= MESSAGE_BYTES + 100));
     }
-    assert_eq!(scene.acknowledge(), Some(block));
+    assert_eq!(scene.acknowledge(), Some(changeset));
 }
 
 #[test]
@@ -230,8 +230,8 @@ fn one_pause_of_the_primary_does_not_count() {
 #[test]
 fn a_replica_that_is_too_far_behind_loses_its_slots() {
     let mut scene = Scene::new();
-    let block = scene.write("a", 1);
-    scene.keyspace.lock(0).release_blocks(block + 1);
+    let changeset = scene.write("a", 1);
+    scene.keyspace.lock(0).release_changesets(changeset + 1);
     assert_eq!(scene.send(false), None);
     assert!(scene.stream.slots.is_empty() && !scene.stream.is_open);
     assert_eq!(scene.stream.first_needed(0), None);

@@ -28,7 +28,7 @@ impl ReplicaStreams {
         number
     }
 
-    /// Continues a first copy with the log of a shard. `hand_to_log` begins the log and returns its first block, which the
+    /// Continues a first copy with the log of a shard. `hand_to_log` begins the log and returns its first changeset, which the
     /// stream holds with all later ones until the slots have joined. Returns false if `hand_to_log` has failed.
     pub fn hold(
         &self,
@@ -38,9 +38,9 @@ impl ReplicaStreams {
         hand_to_log: impl FnOnce() -> Option<u64>,
     ) -> bool {
         let mut state = self.state.lock();
-        // The log begins under the lock of the streams. Otherwise its first block could be sealed and released before
+        // The log begins under the lock of the streams. Otherwise its first changeset could be sealed and released before
         // the stream holds it.
-        debug_assert!(state.copies.contains_key(&to.id), "blocks are held only during a first copy");
+        debug_assert!(state.copies.contains_key(&to.id), "changesets are held only during a first copy");
         let Some(first) = hand_to_log() else { return false };
         self.with_locked_stream(&mut state, to, |(stream, ..)| stream.hold(shard, first));
         state.joining.insert(to.id, slots.clone());
@@ -49,7 +49,7 @@ impl ReplicaStreams {
     }
 
     /// Adds slots to a stream after their first copy, which the replica completed during the stream `number`. Returns
-    /// false while the replica lacks earlier blocks.
+    /// false while the replica lacks earlier changesets.
     ///
     /// # Errors
     /// The stream has ended for good, or `check_table` has failed. That runs under the lock, so the slots cannot join

@@ -1,4 +1,4 @@
-//! The replication logs that the streams read: their begin and end, the sealing of their blocks, and the backlog.
+//! The replication logs that the streams read: their begin and end, the sealing of their changesets, and the backlog.
 
 use super::{ReplicaStreams, StreamsState};
 use crate::replication::stream::Stream;
@@ -15,11 +15,11 @@ const LAGGING_BACKLOG_SHARE: usize = 4;
 /// Shards that were not sealed completely, as bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UnsealedShards {
-    /// Shards with a long unit. Continue after a short pause.
+    /// Shards with a long atomic batch. Continue after a short pause.
     pub unfinished: ShardSet,
     /// Shards that a script has reserved, or that a long command has locked.
     pub reserved: ShardSet,
-    /// Shards with a large collection to encode. Seal them on another thread. The next call publishes their blocks.
+    /// Shards with a large collection to encode. Seal them on another thread. The next call publishes their changesets.
     pub long: ShardSet,
 }
 
@@ -31,13 +31,13 @@ impl UnsealedShards {
 }
 
 impl StreamsState {
-    /// Records that slots are logged from the blocks in `first` on: shards and numbers.
+    /// Records that slots are logged from the changesets in `first` on: shards and numbers.
     pub(super) fn note_logged(&mut self, slots: &SlotSet, first: &[(usize, u64)]) {
         for &(shard, first) in first {
             self.sealed[shard] = self.sealed[shard].max(first);
         }
         self.logged = self.logged.union(slots);
-        // Earlier blocks may have been sealed just now.
+        // Earlier changesets may have been sealed just now.
         for (_, wake) in self.streams.values() {
             wake.notify_one();
         }
@@ -69,13 +69,13 @@ impl ReplicaStreams {
         let keyspace = &self.hub.keyspace;
         self.note_time(&mut state);
         let StreamsState { streams, sealed, backlog, unreleased, .. } = &mut *state;
-        // Shards without new changes are visited, too, as long as they have blocks to release.
+        // Shards without new changes are visited, too, as long as they have changesets to release.
         let shards = shards | *unreleased;
         let mut unsealed = UnsealedShards::default();
         let mut has_changes = false;
         for shard in shards {
             // Waiting for one shard would delay the replication of all others. In a reserved shard a script is under
-            // way, and a block would end in the middle of its changes.
+            // way, and a changeset would end in the middle of its changes.
             let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
             let Some(mut guard) = guard.filter(|_| !keyspace.is_reserved(shard)) else {
                 unsealed.reserved.insert(shard);
@@ -84,25 +84,25 @@ impl ReplicaStreams {
             // Encoding a large collection here would keep the lock of all streams for too long.
             if guard.seal_cost() > SealCost::Low {
                 unsealed.long.insert(shard);
-            } else if guard.seal().is_some_and(|block| !block.ends_unit) {
+            } else if guard.seal().is_some_and(|changeset| !changeset.ends_batch) {
                 unsealed.unfinished.insert(shard);
             }
-            // Another thread may have sealed blocks, and the log may have dropped its changes.
-            let end = guard.open_block();
+            // Another thread may have sealed changesets, and the log may have dropped its changes.
+            let end = guard.open_changeset();
             if end > sealed[shard] {
                 sealed[shard] = end;
                 has_changes = true;
             }
             let needed =
                 streams.values().filter_map(|(stream, _)| stream.first_needed(shard)).min().unwrap_or(end);
-            guard.release_blocks(needed);
+            guard.release_changesets(needed);
             backlog[shard] = guard.backlog_bytes();
             let is_too_long = backlog.iter().sum::<usize>() > keyspace.backlog_bytes_max();
             if is_too_long && backlog.iter().all(|bytes| *bytes <= backlog[shard]) {
-                // The shard with the largest backlog drops the blocks that only its slowest replica needs. That replica
+                // The shard with the largest backlog drops the changesets that only its slowest replica needs. That replica
                 // loses its copies, and the others keep theirs.
                 let others = streams.values().filter_map(|(stream, _)| stream.first_needed(shard));
-                guard.release_blocks(others.filter(|first| *first > needed).min().unwrap_or(end));
+                guard.release_changesets(others.filter(|first| *first > needed).min().unwrap_or(end));
                 backlog[shard] = guard.backlog_bytes();
             }
             if needed < end { unreleased.insert(shard) } else { unreleased.remove(shard) }
@@ -117,11 +117,11 @@ impl ReplicaStreams {
         unsealed
     }
 
-    /// Makes plain writes wait while a replica that counts lags, or has lost its copy.
+    /// Makes unconditional SETs wait while a replica that counts lags, or has lost its copy.
     fn update_lagging(&self, state: &mut StreamsState) {
         let now_ns = self.hub.clock.mono_ns();
         state.history.record(&state.sealed, now_ns);
-        let due = state.history.due_blocks(now_ns);
+        let due = state.history.due_changesets(now_ns);
         let is_backlog_long = state.backlog.iter().sum::<usize>()
             > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_SHARE;
         // A replica that is still receiving its first copy does not count, and must not slow the clients.
@@ -135,7 +135,7 @@ impl ReplicaStreams {
         self.hub.replication.set_backlog_long(is_lagging && is_backlog_long);
     }
 
-    /// For each shard of these slots, the block that has all changes until now; 0 for other shards.
+    /// For each shard of these slots, the changeset that has all changes until now; 0 for other shards.
     pub(crate) fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
         let keyspace = &self.hub.keyspace;
         let shards = keyspace.shard_map().shards_of(slots.iter());

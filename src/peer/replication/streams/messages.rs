@@ -1,4 +1,4 @@
-//! The messages of the streams: the request that opens one, the blocks, and the responses of the replica.
+//! The messages of the streams: the request that opens one, the changesets, and the responses of the replica.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::rpc::message::{self, REPLICA_IS_FULL, RpcRequest, RpcResponse};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
-use larder_store::transfer::import::LostKey;
+use larder_store::transfer::incoming::LostKey;
 
 /// A stream without a response for this long is opened again, because messages were lost.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
@@ -43,16 +43,16 @@ impl ReplicaStreams {
 
     /// Opens a stream if the replica has accepted the request. Returns whether it has.
     pub fn open(&self, to: NodeProcess, number: u64, response: &RpcResponse) -> bool {
-        let RpcResponse::Attached { slots, blocks, credit, missing } = response else { return false };
+        let RpcResponse::Attached { slots, changesets, credit, missing } = response else { return false };
         let slots = SlotSet::from_ranges(slots);
         let credit = *credit as usize;
-        // Blocks do not count as applied before these keys have arrived.
+        // Changesets do not count as applied before these keys have arrived.
         self.repair(to, missing);
         self.with_stream(to, |(stream, ..)| {
             // If the stream was closed since the request, its slots may have changed. The response knows nothing of
             // added ones, so they would count as lost.
             if stream.opening == number {
-                stream.open(number, &slots, blocks, credit);
+                stream.open(number, &slots, changesets, credit);
                 stream.forget_unused_shards(&self.hub.keyspace);
                 stream.known_missing = missing.len() as u64;
             }
@@ -88,7 +88,7 @@ impl ReplicaStreams {
                 return false;
             }
             let Stream { number, next_sequence: sequence, known_missing, .. } = *stream;
-            let request = RpcRequest::Blocks {
+            let request = RpcRequest::Changesets {
                 stream: number,
                 sequence,
                 now_ms: self.hub.clock.wall_ms(),
@@ -153,16 +153,16 @@ impl ReplicaStreams {
         });
     }
 
-    /// Sends keys that a replica has lost as a whole. Until they arrive, blocks do not count as applied.
+    /// Sends keys that a replica has lost as a whole. Until they arrive, changesets do not count as applied.
     pub fn repair(&self, to: NodeProcess, missing: &[LostKey]) {
         for lost in missing {
             let Some(slot) = Slot::new(lost.slot) else { continue };
             let key = self.hub.keyspace.map_of(slot.database()).key(&lost.name);
             let mut shard = self.hub.keyspace.lock(key.shard);
             shard.log_key(&key);
-            let block = shard.log_position().unwrap_or(0);
+            let changeset = shard.log_position().unwrap_or(0);
             drop(shard);
-            self.with_stream(to, |(stream, ..)| stream.note_repair(key.shard, block));
+            self.with_stream(to, |(stream, ..)| stream.note_repair(key.shard, changeset));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The streams of changes from this node, one for each replica, and the replication logs that they read.
 //!
 //! The control thread and the replication threads share them. Steps that must not be apart, such as the begin of a log and
-//! the hold of its blocks, run under one hold of the lock. It is taken before that of any shard.
+//! the hold of its changesets, run under one hold of the lock. It is taken before that of any shard.
 //!
-//! The streams *rest* while all are open and their replicas have every sealed block. No timer checks them then.
+//! The streams *rest* while all are open and their replicas have every sealed changeset. No timer checks them then.
 //!
 //! - `logs`: begins, seals and ends the logs, and bounds the backlog
 //! - `messages`: opens streams, builds their messages, and handles the responses
@@ -40,7 +40,7 @@ pub struct ReplicaStreams {
     state: Mutex<StreamsState>,
     /// False while the streams rest. It changes under the lock.
     is_active: watch::Sender<bool>,
-    /// Notified when a replica has applied blocks.
+    /// Notified when a replica has applied changesets.
     progress: Notify,
 }
 
@@ -54,9 +54,9 @@ struct StreamsState {
     copy_turns: BTreeMap<NodeId, Arc<AsyncMutex<()>>>,
     /// For each shard, the bytes of its backlog.
     backlog: Vec<usize>,
-    /// Shards with sealed blocks, as bits.
+    /// Shards with sealed changesets, as bits.
     unreleased: ShardSet,
-    /// For each shard, the number of the first block that is not sealed.
+    /// For each shard, the number of the first changeset that is not sealed.
     sealed: Vec<u64>,
     history: SealHistory,
     logged: SlotSet,
@@ -164,7 +164,7 @@ impl ReplicaStreams {
         added
     }
 
-    /// Runs `with` on the stream to a process, and reports the blocks that it has applied. `None` without a
+    /// Runs `with` on the stream to a process, and reports the changesets that it has applied. `None` without a
     /// stream.
     fn with_stream<R>(
         &self,
@@ -190,14 +190,14 @@ impl ReplicaStreams {
         if !applied.is_empty() {
             self.progress.notify_waiters();
         }
-        for (shard, block) in applied {
-            self.hub.replication.record_applied(to.id, shard, block);
+        for (shard, changeset) in applied {
+            self.hub.replication.record_applied(to.id, shard, changeset);
         }
         self.update_activity(state);
         Some(result)
     }
 
-    /// Completes when a replica has applied further blocks since this call.
+    /// Completes when a replica has applied further changesets since this call.
     pub fn progress(&self) -> Notified<'_> {
         self.progress.notified()
     }
@@ -286,17 +286,17 @@ impl ReplicaStreams {
         streams.values_mut().map(|(stream, _)| stream.lag_ns(sealed, now_ns)).max().unwrap_or(0)
     }
 
-    /// Whether all replicas for which replies in these slots wait have the slots, and have applied these blocks.
-    pub(crate) fn counted_have_applied(&self, slots: &SlotSet, blocks: &[u64]) -> bool {
+    /// Whether all replicas for which replies in these slots wait have the slots, and have applied these changesets.
+    pub(crate) fn counted_have_applied(&self, slots: &SlotSet, changesets: &[u64]) -> bool {
         self.state.lock().streams.values().all(|(stream, _)| {
             let counted = stream.counted.intersection(slots);
             counted.is_empty()
-                || counted.is_subset(&stream.slots) && stream.is_open && stream.has_applied(blocks)
+                || counted.is_subset(&stream.slots) && stream.is_open && stream.has_applied(changesets)
         })
     }
 
-    /// Whether a replica has applied these blocks, one for each shard.
-    pub(crate) fn has_applied(&self, to: NodeProcess, blocks: &[u64]) -> bool {
-        self.with_stream(to, |(stream, ..)| stream.is_open && stream.has_applied(blocks)).unwrap_or(false)
+    /// Whether a replica has applied these changesets, one for each shard.
+    pub(crate) fn has_applied(&self, to: NodeProcess, changesets: &[u64]) -> bool {
+        self.with_stream(to, |(stream, ..)| stream.is_open && stream.has_applied(changesets)).unwrap_or(false)
     }
 }

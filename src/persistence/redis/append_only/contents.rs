@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 
 use crate::load;
 use crate::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
-use crate::redis::follow::stream::{CommandStream, StreamUnit};
+use crate::redis::follow::stream::{CommandStream, StreamMessage};
 use larder_base::file;
 use larder_base::limits::DATABASES_MAX;
 use larder_command::import_client::ImportClient;
@@ -60,8 +60,8 @@ fn apply(hub: &Arc<Hub>, path: &Path) -> anyhow::Result<()> {
     // An incomplete command or transaction at the end stays in the stream. Redis drops it, too.
     while let read @ 1.. = file.read(&mut buffer)? {
         stream.extend(&buffer[..read]);
-        while let Some(unit) = stream.next_unit()? {
-            if let StreamUnit::Commands(commands) = unit {
+        while let Some(message) = stream.next_message()? {
+            if let StreamMessage::Commands(commands) = message {
                 run(&mut client, &commands)?;
             }
         }

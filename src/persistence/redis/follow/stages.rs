@@ -10,7 +10,7 @@ use anyhow::anyhow;
 use crate::redis::follow::copier::{Copier, TargetTooSmall};
 use crate::redis::follow::keys::KeyReader;
 use crate::redis::follow::source::{ReplicationLink, StreamPosition};
-use crate::redis::follow::stream::{CommandStream, StreamUnit};
+use crate::redis::follow::stream::{CommandStream, StreamMessage};
 use crate::redis::follow::target::ImportTarget;
 use larder_base::clock::Clock;
 use larder_client::endpoint::ServerTarget;
@@ -212,10 +212,10 @@ impl<T: ImportTarget> Follower<'_, T> {
             }
             let read = link.poll(&mut buffer).map_err(|error| Failure::Link(error.into()))?;
             stream.extend(&buffer[..read]);
-            while let Some(unit) = stream.next_unit().map_err(Failure::Final)? {
-                match unit {
-                    StreamUnit::AckRequest => ack_due_ms = 0,
-                    StreamUnit::Commands(commands) => {
+            while let Some(message) = stream.next_message().map_err(Failure::Final)? {
+                match message {
+                    StreamMessage::AckRequest => ack_due_ms = 0,
+                    StreamMessage::Commands(commands) => {
                         self.progress.commands.fetch_add(commands.len() as u64, Ordering::Relaxed);
                         let added = self.copier.add_commands(commands, &mut self.keys);
                         added.map_err(|reason| self.lost_change(reason))?;

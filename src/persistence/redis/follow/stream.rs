@@ -7,13 +7,13 @@ use larder_resp::args::OwnedArgs;
 use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Longest command or transaction: the largest value, and the words around it.
-const UNIT_MAX_BYTES: usize = 2 * ITEM_MAX_BYTES;
+const MESSAGE_MAX_BYTES: usize = 2 * ITEM_MAX_BYTES;
 /// Memory of a command beyond its bytes.
 const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 /// A part of the stream.
 #[derive(Debug)]
-pub enum StreamUnit {
+pub enum StreamMessage {
     /// A command, or those of a transaction, each with its database.
     Commands(Vec<(u64, OwnedArgs)>),
     /// The source waits for an acknowledgement.
@@ -26,7 +26,7 @@ pub struct CommandStream {
     scanner: Scanner,
     input: Vec<u8>,
     used: usize,
-    /// The end of the last unit.
+    /// The end of the last message.
     position: StreamPosition,
     /// The same for the last command.
     offset: u64,
@@ -36,14 +36,14 @@ pub struct CommandStream {
 }
 
 impl CommandStream {
-    /// Begins at a position between two units.
+    /// Begins at a position between two messages.
     pub fn new(position: StreamPosition) -> Self {
         let offset = position.offset;
         let db = position.db;
         Self { scanner: Scanner::new(), input: Vec::new(), used: 0, position, offset, db, transaction: None }
     }
 
-    /// The position after the last unit, from which a new connection can continue.
+    /// The position after the last message, from which a new connection can continue.
     pub fn position(&self) -> &StreamPosition {
         &self.position
     }
@@ -54,16 +54,16 @@ impl CommandStream {
         self.input.extend_from_slice(bytes);
     }
 
-    /// The next unit; `None` if it is not complete yet.
+    /// The next message; `None` if it is not complete yet.
     ///
     /// # Errors
-    /// The stream is invalid, or the unit is too long.
-    pub fn next_unit(&mut self) -> anyhow::Result<Option<StreamUnit>> {
+    /// The stream is invalid, or the message is too long.
+    pub fn next_message(&mut self) -> anyhow::Result<Option<StreamMessage>> {
         loop {
             let input = &self.input[self.used..];
             let held_bytes = self.transaction.as_ref().map_or(0, |(_, bytes)| *bytes);
-            if input.len() + held_bytes > UNIT_MAX_BYTES {
-                bail!("the source sends a command or transaction of more than {UNIT_MAX_BYTES} bytes");
+            if input.len() + held_bytes > MESSAGE_MAX_BYTES {
+                bail!("the source sends a command or transaction of more than {MESSAGE_MAX_BYTES} bytes");
             }
             let scanned = if input.is_empty() {
                 return Ok(None);
@@ -80,36 +80,36 @@ impl CommandStream {
             };
             self.used += length;
             self.offset = self.offset.saturating_add(length as u64);
-            let unit = command.map(|command| self.accept(command, length)).transpose()?.flatten();
+            let message = command.map(|command| self.accept(command, length)).transpose()?.flatten();
             if self.transaction.is_none() {
                 self.position.offset = self.offset;
                 self.position.db = self.db;
             }
-            if unit.is_some() {
-                return Ok(unit);
+            if message.is_some() {
+                return Ok(message);
             }
         }
     }
 
-    fn accept(&mut self, command: OwnedArgs, length: usize) -> anyhow::Result<Option<StreamUnit>> {
+    fn accept(&mut self, command: OwnedArgs, length: usize) -> anyhow::Result<Option<StreamMessage>> {
         let args = command.as_args();
         match args[0].to_ascii_lowercase().as_slice() {
             b"ping" => {}
-            b"replconf" => return Ok(Some(StreamUnit::AckRequest)),
+            b"replconf" => return Ok(Some(StreamMessage::AckRequest)),
             b"select" => {
                 let db = args.get(1).and_then(parse_i64).and_then(|db| u32::try_from(db).ok());
                 self.db = db.context("the source selects an invalid database")?.into();
             }
             b"multi" => _ = self.transaction.get_or_insert_default(),
             b"exec" => {
-                return Ok(self.transaction.take().map(|(commands, _)| StreamUnit::Commands(commands)));
+                return Ok(self.transaction.take().map(|(commands, _)| StreamMessage::Commands(commands)));
             }
             _ => match &mut self.transaction {
                 Some((commands, bytes)) => {
                     commands.push((self.db, command));
                     *bytes += length + COMMAND_OVERHEAD_BYTES;
                 }
-                None => return Ok(Some(StreamUnit::Commands(vec![(self.db, command)]))),
+                None => return Ok(Some(StreamMessage::Commands(vec![(self.db, command)]))),
             },
         }
         Ok(None)

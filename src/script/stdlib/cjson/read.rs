@@ -326,9 +326,9 @@ impl<'a> JsonReader<'a> {
         self.at += 1;
         self.string.clear();
         loop {
-            let plain = self.rest().iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0)).count();
-            self.string.extend_from_slice(&self.rest()[..plain]);
-            self.at += plain;
+            let unescaped = self.rest().iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0)).count();
+            self.string.extend_from_slice(&self.rest()[..unescaped]);
+            self.at += unescaped;
             match self.peek(0) {
                 b'"' => {
                     self.at += 1;

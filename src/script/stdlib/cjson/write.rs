@@ -17,7 +17,7 @@ enum TableFrame {
 }
 
 /// The result of a first pass over a table.
-struct TableShape {
+struct TableLayout {
     /// The highest index if all keys are positive integers. The table is written as an array if this is at
     /// least 1.
     length: Option<i32>,
@@ -154,14 +154,14 @@ impl<'a> JsonWriter<'a> {
         if depth > self.settings.encode_max_depth.min(DEPTH_MAX) {
             return Err(CallError::Text(format!("Cannot serialise, excessive nesting ({depth})")));
         }
-        let shape = self.inspect_table(table)?;
-        if let Some(length) = shape.length.filter(|length| *length > 0) {
+        let layout = self.inspect_table(table)?;
+        if let Some(length) = layout.length.filter(|length| *length > 0) {
             self.out.push(b'[');
             self.frames.push(TableFrame::Array { table: table.clone(), next: 0, length });
             return Ok(());
         }
         self.out.push(b'{');
-        if shape.holds_tables {
+        if layout.holds_tables {
             self.frames.push(TableFrame::Object { table: table.clone(), key: Value::Nil, is_first: true });
             return Ok(());
         }
@@ -185,7 +185,7 @@ impl<'a> JsonWriter<'a> {
         Ok(())
     }
 
-    fn inspect_table(&mut self, table: &Table) -> Result<TableShape, CallError> {
+    fn inspect_table(&mut self, table: &Table) -> Result<TableLayout, CallError> {
         let mut highest = 0_i32;
         let mut items = 0_i64;
         let mut is_array = true;
@@ -210,14 +210,14 @@ impl<'a> JsonWriter<'a> {
             Ok(())
         })?;
         if !is_array {
-            return Ok(TableShape { length: None, holds_tables });
+            return Ok(TableLayout { length: None, holds_tables });
         }
         let CjsonSettings { encode_sparse_ratio: ratio, encode_sparse_safe: safe, .. } = self.settings;
         let is_sparse = ratio > 0 && i64::from(highest) > items * i64::from(ratio) && highest > safe;
         if is_sparse && !self.settings.encode_sparse_convert {
             return Err(CallError::Text("Cannot serialise table: excessively sparse array".to_owned()));
         }
-        Ok(TableShape { length: (!is_sparse).then_some(highest), holds_tables })
+        Ok(TableLayout { length: (!is_sparse).then_some(highest), holds_tables })
     }
 }
 
@@ -228,8 +228,8 @@ fn unsupported_value(value: &Value, reason: &str) -> CallError {
 /// Appends `text` as a JSON string. Bytes that are not valid UTF-8 are copied.
 pub(super) fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
     let mut rest = text;
-    while let Some(plain) = rest.iter().position(|byte| is_escaped(*byte)) {
-        let (before, behind) = rest.split_at(plain);
+    while let Some(unescaped) = rest.iter().position(|byte| is_escaped(*byte)) {
+        let (before, behind) = rest.split_at(unescaped);
         out.extend_from_slice(before);
         let (escaped, behind) = behind.split_first().unwrap_or((&0, &[]));
         write_escape(*escaped, out);

@@ -180,9 +180,9 @@ impl OpenContainer {
             }
             Self::Map { table, key, left } => match key.take() {
                 None => *key = Some(value),
-                Some(Value::Nil) => return Err(plain_error("table index is nil")),
+                Some(Value::Nil) => return Err(bare_error("table index is nil")),
                 Some(Value::Number(number)) if number.is_nan() => {
-                    return Err(plain_error("table index is NaN"));
+                    return Err(bare_error("table index is NaN"));
                 }
                 Some(key) => {
                     table.raw_set(key, value)?;
@@ -195,6 +195,6 @@ impl OpenContainer {
 }
 
 /// An error without a position, as the interpreter itself raises it.
-fn plain_error(text: &str) -> CallError {
+fn bare_error(text: &str) -> CallError {
     CallError::Lua(mlua::Error::RuntimeError(text.to_owned()))
 }

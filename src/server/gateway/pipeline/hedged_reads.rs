@@ -127,9 +127,9 @@ fn route<'a>(
     let slot = part.slot()?;
     let primary = view.owner(slot).filter(|owner| owner.id != view.node_id && owner.is_present())?;
     // A replica would send no invalidation for a key that the client caches.
-    let is_plain =
-        kind == RequestKind::Plain && part.requests == 1 && !context.session.client.has(flag::TRACKING);
-    let is_possible = is_plain
+    let is_ordinary =
+        kind == RequestKind::Ordinary && part.requests == 1 && !context.session.client.has(flag::TRACKING);
+    let is_possible = is_ordinary
         && part.moved_to.is_none()
         && context.worker.state.config().cluster_write_acks != WriteAcks::None
         && view.table.in_sync(slot.number()).next().is_some()

@@ -372,7 +372,7 @@ impl Pipeline {
             GatewayPlan::Transfer(command) => {
                 let mut part = RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
                 part.state = PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
-                self.enqueue(context, reply, PendingRequest::single(RequestKind::Plain, part, true));
+                self.enqueue(context, reply, PendingRequest::single(RequestKind::Ordinary, part, true));
                 self.barrier = true;
                 true
             }
@@ -510,7 +510,7 @@ impl Pipeline {
         let member = part.target.member(view).filter(|member| member.is_present());
         // A redirect is newer than the table of this node, so it holds even if that table names this node.
         let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
-        if is_local && *kind == RequestKind::Plain {
+        if is_local && *kind == RequestKind::Ordinary {
             match run_locally(context, proto, part, &self.notifier) {
                 LocalOutcome::Done(done) => {
                     part.state = PartState::Done(done);
@@ -671,7 +671,7 @@ fn refusal_acks(hub: &Hub) -> u64 {
 }
 
 fn request_kind(is_script: bool) -> RequestKind {
-    if is_script { RequestKind::Script } else { RequestKind::Plain }
+    if is_script { RequestKind::Script } else { RequestKind::Ordinary }
 }
 
 fn encode(args: Args<'_>) -> Bytes {

@@ -53,10 +53,10 @@ impl Pipeline {
                 takes_more(PartTarget::Slot(*slot), request_kind(*is_script))
             }
             GatewayPlan::Split { parts, .. } => {
-                parts.iter().all(|part| takes_more(part.target, RequestKind::Plain))
+                parts.iter().all(|part| takes_more(part.target, RequestKind::Ordinary))
             }
             GatewayPlan::SplitExec(split) => {
-                split.waves.iter().flatten().all(|part| takes_more(part.target, RequestKind::Plain))
+                split.waves.iter().flatten().all(|part| takes_more(part.target, RequestKind::Ordinary))
             }
             _ => true,
         }

@@ -10,8 +10,8 @@ use crate::eviction::policy::Policy;
 use crate::keyspace::Keyspace;
 use crate::tests::half_or_all;
 use crate::transfer::export::SlotExport;
-use crate::transfer::import::{ImportError, SlotImport};
-use crate::transfer::log::UNIT_BYTES_MAX;
+use crate::transfer::incoming::{ApplyError, IncomingSlots};
+use crate::transfer::log::ATOMIC_BATCH_BYTES_MAX;
 use crate::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::hash::{FieldExpiryUpdate, Hash};
@@ -147,7 +147,7 @@ fn large_collections_are_sent_in_small_records() {
     let source = source();
     let target = keyspace(2, Policy::AllkeysLru, 2);
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &migrating_slots());
+    let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     let mut buffer = SendBuffer::default();
     let mut records = 0;
     let mut longest = 0;
@@ -159,7 +159,7 @@ fn large_collections_are_sent_in_small_records() {
             longest = longest.max(frame.len());
             let mut rest = &frame[..];
             while !rest.is_empty() {
-                rest = &rest[import.apply(&target, rest, START_MS).expect("records")..];
+                rest = &rest[incoming.apply(&target, rest, START_MS).expect("records")..];
             }
             frame.clear();
         }
@@ -169,7 +169,7 @@ fn large_collections_are_sent_in_small_records() {
     }
     assert!(longest <= RECORD_BYTES, "{longest} bytes");
     assert!(records > 30, "{records} records");
-    assert_eq!(import.entries(), 305);
+    assert_eq!(incoming.entries(), 305);
     assert!(entries(&source, &migrating_slots()) == entries(&target, &migrating_slots()));
     export.end(&source);
 }
@@ -192,16 +192,16 @@ fn a_clock_difference_does_not_expire_fields() {
         .set_value(&key, None, hash.into_value(), ExpiryUpdate::Clear, START_MS)
         .expect("room");
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &migrating_slots());
+    let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     let mut buffer = SendBuffer::default();
     let mut frame = Vec::new();
     while export.scan_step(&source, START_MS, &mut buffer) {}
     buffer.fill(&mut frame, usize::MAX);
     let now_ms = START_MS + CLOCK_OFFSET_MS;
-    import.set_clock_offset(START_MS, now_ms);
+    incoming.set_clock_offset(START_MS, now_ms);
     let mut rest = &frame[..];
     while !rest.is_empty() {
-        rest = &rest[import.apply(&target, rest, now_ms).expect("records")..];
+        rest = &rest[incoming.apply(&target, rest, now_ms).expect("records")..];
     }
     for (hash, field, expires_at_ms) in [
         (name("hash"), &b"member:0"[..], Some(now_ms + 1_000)),
@@ -254,7 +254,7 @@ fn changes_during_the_transfer_are_applied() {
             let target = keyspace(0, Policy::AllkeysLru, 2);
             let mut export =
                 SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-            let mut import = SlotImport::begin(&target, &migrating_slots());
+            let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
             let mut buffer = SendBuffer::default();
             let steps = Cell::new(0);
             let is_inside = scan_until(&mut export, &source, &mut buffer, |step| {
@@ -267,9 +267,9 @@ fn changes_during_the_transfer_are_applied() {
             buffer.fill(&mut frame, usize::MAX);
             let mut rest = &frame[..];
             while !rest.is_empty() {
-                rest = &rest[import.apply(&target, rest, START_MS).expect("records")..];
+                rest = &rest[incoming.apply(&target, rest, START_MS).expect("records")..];
             }
-            send_all(&mut export, &mut import, &source, &target, START_MS);
+            send_all(&mut export, &mut incoming, &source, &target, START_MS);
             let slots = migrating_slots();
             assert!(
                 entries(&source, &slots) == entries(&target, &slots),
@@ -283,7 +283,7 @@ fn changes_during_the_transfer_are_applied() {
 #[test]
 fn parts_out_of_sequence_are_rejected() {
     let target = keyspace(0, Policy::AllkeysLru, 2);
-    let mut import = SlotImport::begin(&target, &migrating_slots());
+    let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     let bytes_of = |value: Value| value.encode();
     let mut one = Set::new();
     one.add(b"one", &Thresholds::default());
@@ -310,9 +310,9 @@ fn parts_out_of_sequence_are_rejected() {
         .encode_into(&mut record);
         record
     };
-    let mut send = |record: &[u8]| import.apply(&target, record, START_MS).map(drop);
-    let out_of_sequence = Err(ImportError::OutOfSequence);
-    let unknown = Err(ImportError::Malformed(RecordError::Unknown));
+    let mut send = |record: &[u8]| incoming.apply(&target, record, START_MS).map(drop);
+    let out_of_sequence = Err(ApplyError::OutOfSequence);
+    let unknown = Err(ApplyError::Malformed(RecordError::Unknown));
     assert_eq!(send(&part("a", &set, false, true)), out_of_sequence, "without a first part");
     assert_eq!(send(&part("a", &set, true, false)), Ok(()));
     assert_eq!(send(&part("b", &set, false, true)), out_of_sequence, "of another key");
@@ -324,7 +324,7 @@ fn parts_out_of_sequence_are_rejected() {
     let mut foreign = Vec::new();
     Record::Entry { meta: meta(true, true), attributes: Default::default(), key: b"elsewhere", value: &set }
         .encode_into(&mut foreign);
-    assert!(matches!(send(&foreign), Err(ImportError::UnexpectedSlot(_))));
+    assert!(matches!(send(&foreign), Err(ApplyError::UnexpectedSlot(_))));
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
 }
 
@@ -461,20 +461,20 @@ fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
 }
 
 #[test]
-fn long_strings_that_are_left_to_the_log_fit_into_a_unit() {
+fn long_strings_that_are_left_to_the_log_fit_into_an_atomic_batch() {
     let source = keyspace(0, Policy::AllkeysLru, 1);
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     export.defer_long_strings(usize::MAX);
-    let value = vec![b'v'; UNIT_BYTES_MAX / 32];
+    let value = vec![b'v'; ATOMIC_BATCH_BYTES_MAX / 32];
     for number in 0..36 {
         set(&source, &name(&number.to_string()), &value, ExpiryUpdate::Clear, START_MS);
     }
     discard_all(&mut export, &source);
     let first = export.hand_to_log(&source, 0, START_MS, &mut SendBuffer::default()).expect("all is sent");
     while source.lock(0).seal().is_some() {}
-    let blocks = source.lock(0).blocks_from(first).expect("the log was not dropped");
-    let bytes: usize = blocks.iter().map(|block| block.bytes()).sum();
-    assert!((value.len()..UNIT_BYTES_MAX).contains(&bytes), "{bytes} bytes");
+    let changesets = source.lock(0).changesets_from(first).expect("the log was not dropped");
+    let bytes: usize = changesets.iter().map(|changeset| changeset.bytes()).sum();
+    assert!((value.len()..ATOMIC_BATCH_BYTES_MAX).contains(&bytes), "{bytes} bytes");
 }
 
 /// Permanent writes to a leaderboard or a queue must not restart its transfer.
@@ -485,7 +485,7 @@ fn permanent_writes_do_not_restart_the_transfer() {
         let source = source();
         let target = keyspace(0, Policy::AllkeysLru, 2);
         let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-        let mut import = SlotImport::begin(&target, &migrating_slots());
+        let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
         let mut buffer = SendBuffer::default();
         let mut sent = 0;
         let mut steps = 0;
@@ -497,7 +497,7 @@ fn permanent_writes_do_not_restart_the_transfer() {
             sent += frame.len();
             let mut rest = &frame[..];
             while !rest.is_empty() {
-                rest = &rest[import.apply(&target, rest, START_MS).expect("records")..];
+                rest = &rest[incoming.apply(&target, rest, START_MS).expect("records")..];
             }
             change_elements(&source, &mut rng, 40);
             write_queues(&source, &mut rng, 40);
@@ -511,7 +511,7 @@ fn permanent_writes_do_not_restart_the_transfer() {
             change_elements(&source, &mut rng, 40_000);
             write_queues(&source, &mut rng, 40_000);
         }
-        send_all(&mut export, &mut import, &source, &target, START_MS);
+        send_all(&mut export, &mut incoming, &source, &target, START_MS);
         let slots = migrating_slots();
         assert!(entries(&source, &slots) == entries(&target, &slots), "seed {seed}: they differ");
         export.end(&source);
@@ -546,16 +546,16 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
         }
         let slots = migrating_slots();
         let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
-        let mut import = SlotImport::begin(&target, &slots);
+        let mut incoming = IncomingSlots::begin(&target, &slots);
         let mut buffer = SendBuffer::default();
         scan_until(&mut export, &source, &mut buffer, |step| step == steps);
         let mut frame = Vec::new();
         buffer.fill(&mut frame, usize::MAX);
-        super::deliver(&mut import, &target, &frame, START_MS).expect("the records are valid");
+        super::deliver(&mut incoming, &target, &frame, START_MS).expect("the records are valid");
         for kind in kinds {
             edit(&source, kind, idle_edit);
         }
-        send_all(&mut export, &mut import, &source, &target, START_MS);
+        send_all(&mut export, &mut incoming, &source, &target, START_MS);
         assert!(entries(&target, &slots) == entries(&source, &slots), "the copy differs after {steps} steps");
         export.end(&source);
     }
@@ -569,12 +569,12 @@ fn a_collection_that_the_target_lost_is_reported() {
     let slots = migrating_slots();
     let mut rng = Rng::seeded(1);
     let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &slots);
-    send_all(&mut export, &mut import, &source, &target, START_MS);
+    let mut incoming = IncomingSlots::begin(&target, &slots);
+    send_all(&mut export, &mut incoming, &source, &target, START_MS);
     remove(&target, &name("set"), START_MS);
     change_elements(&source, &mut rng, 10);
-    send_all(&mut export, &mut import, &source, &target, START_MS);
-    assert_eq!(import.take_lost_keys().first().map(|key| key.name.clone()), Some(name("set")));
+    send_all(&mut export, &mut incoming, &source, &target, START_MS);
+    assert_eq!(incoming.take_lost_keys().first().map(|key| key.name.clone()), Some(name("set")));
     assert!(!entries(&target, &slots).contains_key(&name("set")), "changes alone create no collection");
     export.end(&source);
 }
@@ -623,16 +623,16 @@ fn the_times_of_consumer_groups_are_converted_to_the_clock_of_the_target() {
             .set_value(&key, None, value, ExpiryUpdate::Clear, START_MS)
             .expect("room");
         let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-        let mut import = SlotImport::begin(&target, &migrating_slots());
-        import.set_clock_offset(START_MS, target_ms);
+        let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
+        incoming.set_clock_offset(START_MS, target_ms);
         let mut send_and_compare = || {
-            send_all(&mut export, &mut import, &source, &target, START_MS.min(target_ms));
+            send_all(&mut export, &mut incoming, &source, &target, START_MS.min(target_ms));
             for name in [name("small"), name("stream")] {
                 let sent = group_times(&source, &name);
                 let expected: Vec<u64> = sent.iter().map(|ms| ms + target_ms - START_MS).collect();
                 assert!(!sent.is_empty() && group_times(&target, &name) == expected);
             }
-            import.entries()
+            incoming.entries()
         };
         let entries = send_and_compare();
         edit_stream(&source, add_busy_group);

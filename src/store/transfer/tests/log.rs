@@ -1,4 +1,4 @@
-//! Random writes at a primary: after each unit of its log, a replica must have the same keys.
+//! Random writes at a primary: after each atomic batch of its log, a replica must have the same keys.
 //!
 //! Each run depends only on its seed, which the panicking thread's name contains.
 
@@ -18,10 +18,10 @@ use crate::local_slot::LocalSlot;
 use crate::memory::defrag::Defragmenter;
 use crate::shard_set::ShardSet;
 use crate::tests::{each_seed, half_or_all};
-use crate::transfer::block::{Block, BlockReader};
+use crate::transfer::changeset::{Changeset, ChangesetReader};
 use crate::transfer::export::SlotExport;
-use crate::transfer::import::SlotImport;
-use crate::transfer::log::{SealCost, UNIT_BYTES_MAX};
+use crate::transfer::incoming::IncomingSlots;
+use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
 use crate::transfer::record::{LONG_VALUE_BYTES, PART_BYTES};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::transfer::slots::SlotRole;
@@ -36,36 +36,37 @@ use crate::value::{Thresholds, ValueType};
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 
-/// A node that replicates the slots of [`MIGRATING`], and the next block for it from each shard.
+/// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each shard.
 pub(super) struct Replica {
     pub(super) keyspace: Keyspace,
-    import: SlotImport,
-    next_blocks: Vec<Option<u64>>,
+    incoming: IncomingSlots,
+    next_changesets: Vec<Option<u64>>,
 }
 
 impl Replica {
     /// A replica that has received a copy. `log_slots` was called in the same moment.
     pub(super) fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
-        send_all(&mut copy.export, &mut copy.import, primary, &copy.keyspace, now_ms);
+        send_all(&mut copy.export, &mut copy.incoming, primary, &copy.keyspace, now_ms);
         let log = |shard: usize| {
             let shard_map = primary.shard_map();
             let slots = migrating_slots().into_iter().filter(|&slot| shard_map.shard_of(slot) == shard);
             let slots: Vec<LocalSlot> = slots.map(|slot| shard_map.slot_in_shard(slot)).collect();
             (!slots.is_empty()).then(|| primary.lock(shard).log_slots(&slots))
         };
-        let next_blocks = (0..primary.shards()).map(log).collect();
+        let next_changesets = (0..primary.shards()).map(log).collect();
         copy.export.end(primary);
-        Self { keyspace: copy.keyspace, import: copy.import, next_blocks }
+        Self { keyspace: copy.keyspace, incoming: copy.incoming, next_changesets }
     }
 
     /// Applies all changes until now. Returns the bytes of their records.
     pub(super) fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
         let mut bytes = 0;
         for shard in 0..primary.shards() {
-            while let Some(number) = self.next_blocks[shard] {
+            while let Some(number) = self.next_changesets[shard] {
                 let sealed = primary.lock(shard).seal();
-                let blocks = primary.lock(shard).blocks_from(number).expect("the replica has kept up");
-                assert_eq!(sealed, blocks.last().cloned());
+                let changesets =
+                    primary.lock(shard).changesets_from(number).expect("the replica has kept up");
+                assert_eq!(sealed, changesets.last().cloned());
                 let is_wanted = |slot| {
                     primary
                         .shard_map()
@@ -73,18 +74,18 @@ impl Replica {
                         .is_some_and(|slot| migrating_slots().contains(&slot))
                 };
                 let mut records = Vec::new();
-                for block in &blocks {
-                    let wanted = changes(block).into_iter().filter(|(slot, _)| is_wanted(*slot));
+                for changeset in &changesets {
+                    let wanted = changes(changeset).into_iter().filter(|(slot, _)| is_wanted(*slot));
                     for (_, record) in wanted {
                         records.extend(record);
                     }
                 }
-                deliver(&mut self.import, &self.keyspace, &records, now_ms).expect("the records are valid");
+                deliver(&mut self.incoming, &self.keyspace, &records, now_ms).expect("the records are valid");
                 bytes += records.len();
-                let next = blocks.last().map_or(number, |block| block.number + 1);
-                self.next_blocks[shard] = Some(next);
-                primary.lock(shard).release_blocks(next);
-                if blocks.last().is_none_or(|block| block.ends_unit) {
+                let next = changesets.last().map_or(number, |changeset| changeset.number + 1);
+                self.next_changesets[shard] = Some(next);
+                primary.lock(shard).release_changesets(next);
+                if changesets.last().is_none_or(|changeset| changeset.ends_batch) {
                     break;
                 }
             }
@@ -113,9 +114,9 @@ impl Replica {
     }
 }
 
-/// The records of a block with their slots, read one at a time.
-fn changes(block: &Arc<Block>) -> Vec<(LocalSlot, Vec<u8>)> {
-    let mut reader = BlockReader::new(Arc::clone(block));
+/// The records of a changeset with their slots, read one at a time.
+fn changes(changeset: &Arc<Changeset>) -> Vec<(LocalSlot, Vec<u8>)> {
+    let mut reader = ChangesetReader::new(Arc::clone(changeset));
     let mut changes = Vec::new();
     let mut put = |slot, record: &[u8]| {
         assert!(record.len() < PART_BYTES + 1024, "a record of {} bytes", record.len());
@@ -130,7 +131,7 @@ fn changes(block: &Arc<Block>) -> Vec<(LocalSlot, Vec<u8>)> {
 pub(super) struct Copying {
     export: SlotExport,
     pub(super) keyspace: Keyspace,
-    import: SlotImport,
+    incoming: IncomingSlots,
 }
 
 impl Copying {
@@ -142,7 +143,7 @@ impl Copying {
         }
         Self {
             export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
-            import: SlotImport::begin(&keyspace, &slots),
+            incoming: IncomingSlots::begin(&keyspace, &slots),
             keyspace,
         }
     }
@@ -151,7 +152,7 @@ impl Copying {
         let mut buffer = SendBuffer::default();
         self.export.scan_step(primary, now_ms, &mut buffer);
         self.export.dirty_keys_step(primary, now_ms, &mut buffer);
-        deliver(&mut self.import, &self.keyspace, &drain(&mut buffer), now_ms)
+        deliver(&mut self.incoming, &self.keyspace, &drain(&mut buffer), now_ms)
             .expect("the records are valid");
     }
 }
@@ -161,7 +162,7 @@ struct World {
     replica: Replica,
     /// The next replica, which takes the place of this one.
     copy: Option<Copying>,
-    /// The replica has joined since the last comparison, perhaps in the middle of a block. Such a block may refer
+    /// The replica has joined since the last comparison, perhaps in the middle of a changeset. Such a changeset may refer
     /// to keys that no longer existed when the copy was made.
     has_joined: bool,
     rng: Rng,
@@ -210,14 +211,14 @@ impl World {
 
     fn compare(&mut self) {
         self.replica.catch_up(&self.primary, self.now_ms);
-        let lost = self.replica.import.take_lost_keys();
+        let lost = self.replica.incoming.take_lost_keys();
         assert!(lost.is_empty() || self.has_joined, "{} keys are lost", lost.len());
         for lost in &lost {
             let key = self.primary.shard_map().key(&lost.name);
             self.primary.lock(key.shard).log_key(&key);
         }
         self.replica.catch_up(&self.primary, self.now_ms);
-        assert!(self.replica.import.take_lost_keys().is_empty());
+        assert!(self.replica.incoming.take_lost_keys().is_empty());
         self.has_joined = false;
         self.replica.compare(&self.primary, self.now_ms);
     }
@@ -276,7 +277,7 @@ impl World {
 }
 
 #[test]
-fn a_replica_has_the_same_keys_after_each_unit() {
+fn a_replica_has_the_same_keys_after_each_atomic_batch() {
     each_seed(half_or_all(0..24), |seed| {
         let mut world = World::new(seed);
         for _ in 0..8_000 {
@@ -306,7 +307,7 @@ fn writes_of_other_threads_are_replicated() {
         }
     });
     replica.catch_up(&primary, START_MS);
-    assert!(replica.import.take_lost_keys().is_empty());
+    assert!(replica.incoming.take_lost_keys().is_empty());
     replica.compare(&primary, START_MS);
 }
 
@@ -323,7 +324,7 @@ fn only_the_changes_of_large_collections_are_sent() {
         let bytes = replica.catch_up(&primary, START_MS);
         assert!((1..CHANGE_BYTES).contains(&bytes), "{bytes} bytes");
     }
-    assert!(replica.import.take_lost_keys().is_empty());
+    assert!(replica.incoming.take_lost_keys().is_empty());
     replica.compare(&primary, START_MS);
 }
 
@@ -332,7 +333,8 @@ fn only_the_changes_of_large_collections_are_sent() {
 fn a_collection_is_never_shown_without_its_value() {
     let primary = source();
     let mut rng = Rng::seeded(1);
-    let Replica { keyspace, mut import, .. } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let Replica { keyspace, mut incoming, .. } =
+        Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     for slot in migrating_slots() {
         let shard = keyspace.shard_map().shard_of(slot);
         SlotRole::new(keyspace.lock(shard).db(0), local_slot(&keyspace, slot)).set_replica(true);
@@ -352,17 +354,17 @@ fn a_collection_is_never_shown_without_its_value() {
             change_elements(&primary, &mut rng, 30);
             let mut records = Vec::new();
             for shard in 0..primary.shards() {
-                let block = primary.lock(shard).seal();
-                records.extend(block.iter().flat_map(changes).flat_map(|(_, record)| record));
+                let changeset = primary.lock(shard).seal();
+                records.extend(changeset.iter().flat_map(changes).flat_map(|(_, record)| record));
             }
-            deliver(&mut import, &keyspace, &records, START_MS).expect("the records are valid");
+            deliver(&mut incoming, &keyspace, &records, START_MS).expect("the records are valid");
         }
         is_over.store(true, Ordering::Relaxed);
         assert!(reader.join().is_ok(), "a client has seen another type");
     });
 }
 
-/// Such a key has no records of its own for an expiration, and here no element changes in the same block.
+/// Such a key has no records of its own for an expiration, and here no element changes in the same changeset.
 #[test]
 fn a_new_expiration_of_a_long_key_is_replicated() {
     let primary = keyspace(0, Policy::NoEviction, 1);
@@ -394,7 +396,7 @@ fn local_slot(keyspace: &Keyspace, slot: Slot) -> LocalSlot {
 }
 
 #[test]
-fn a_long_unit_is_sealed_in_steps() {
+fn a_long_atomic_batch_is_sealed_in_steps() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let slot = migrating_slots()[0];
     let first = primary.lock(0).log_slots(&[local_slot(&primary, slot)]);
@@ -407,15 +409,15 @@ fn a_long_unit_is_sealed_in_steps() {
         write(number);
     }
     assert_eq!(primary.lock(0).log_position(), Some(first));
-    let mut blocks = Vec::new();
-    while blocks.last().is_none_or(|block: &Arc<Block>| !block.ends_unit) {
-        blocks.extend(primary.lock(0).seal());
+    let mut changesets = Vec::new();
+    while changesets.last().is_none_or(|changeset: &Arc<Changeset>| !changeset.ends_batch) {
+        changesets.extend(primary.lock(0).seal());
         // Clients go on writing.
-        write(1_000 + blocks.len() as u32);
+        write(1_000 + changesets.len() as u32);
     }
-    assert!((10..20).contains(&blocks.len()), "{} blocks", blocks.len());
-    assert!(blocks.iter().rev().skip(1).all(|block| block.bytes() < 100_000));
-    assert_eq!(primary.lock(0).blocks_from(first), Some(blocks));
+    assert!((10..20).contains(&changesets.len()), "{} changesets", changesets.len());
+    assert!(changesets.iter().rev().skip(1).all(|changeset| changeset.bytes() < 100_000));
+    assert_eq!(primary.lock(0).changesets_from(first), Some(changesets));
 }
 
 /// Writes bytes into a string of the first migrating slot.
@@ -428,12 +430,12 @@ fn write_at(primary: &Keyspace, offset: usize, bytes: &[u8]) {
 }
 
 #[test]
-fn a_long_string_is_shared_with_its_block() {
+fn a_long_string_is_shared_with_its_changeset() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
-    write_at(&primary, UNIT_BYTES_MAX, b"x");
+    write_at(&primary, ATOMIC_BATCH_BYTES_MAX, b"x");
     let before = primary.used_bytes();
-    // The other listed keys do not fit into the same block, which must not drop the log.
+    // The other listed keys do not fit into the same changeset, which must not drop the log.
     for number in 0..10 {
         let name = format!("{}{number}", MIGRATING[0]);
         set(&primary, name.as_bytes(), &[b'v'; 5_000], ExpiryUpdate::Clear, START_MS);
@@ -441,24 +443,27 @@ fn a_long_string_is_shared_with_its_block() {
     assert_eq!(primary.lock(0).seal_cost(), SealCost::Low);
     while primary.lock(0).seal().is_some() {}
     assert!(primary.used_bytes() < before + (1 << 20), "the string counts twice");
-    // An edit must not change the sealed block.
+    // An edit must not change the sealed changeset.
     write_at(&primary, 0, &vec![b'p'; 3 * PART_BYTES]);
     let bytes = replica.catch_up(&primary, START_MS);
-    assert!((UNIT_BYTES_MAX..UNIT_BYTES_MAX + 4 * PART_BYTES).contains(&bytes), "{bytes} bytes");
+    assert!(
+        (ATOMIC_BATCH_BYTES_MAX..ATOMIC_BATCH_BYTES_MAX + 4 * PART_BYTES).contains(&bytes),
+        "{bytes} bytes"
+    );
     replica.compare(&primary, START_MS);
 }
 
-/// Applies the next block of the first shard. Returns the cost of its seal, and the number of long steps.
-fn replicate_block(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
+/// Applies the next changeset of the first shard. Returns the cost of its seal, and the number of long steps.
+fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
     let cost = primary.lock(0).seal_cost();
-    let block = primary.lock(0).seal().expect("a change");
-    assert!(block.ends_unit && primary.lock(0).seal_cost() == SealCost::Low);
-    let records: Vec<u8> = changes(&block).into_iter().flat_map(|(_, record)| record).collect();
+    let changeset = primary.lock(0).seal().expect("a change");
+    assert!(changeset.ends_batch && primary.lock(0).seal_cost() == SealCost::Low);
+    let records: Vec<u8> = changes(&changeset).into_iter().flat_map(|(_, record)| record).collect();
     let mut rest = &records[..];
     let mut steps = 0;
     while !rest.is_empty() {
-        steps += usize::from(replica.import.is_long_step(rest));
-        rest = &rest[replica.import.apply(&replica.keyspace, rest, START_MS).expect("valid records")..];
+        steps += usize::from(replica.incoming.is_long_step(rest));
+        rest = &rest[replica.incoming.apply(&replica.keyspace, rest, START_MS).expect("valid records")..];
     }
     replica.compare(primary, START_MS);
     (cost, steps)
@@ -483,17 +488,17 @@ fn slow_encoding_and_decoding_are_detected_in_advance() {
         added.expect("a set");
     };
     add(0..LONG_VALUE_BYTES / 900);
-    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::High, 1));
+    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::High, 1));
     add(LONG_VALUE_BYTES..LONG_VALUE_BYTES + 1);
-    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Unknown, 0));
+    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Unknown, 0));
 
     write_at(&primary, LONG_VALUE_BYTES, b"x");
-    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 0));
+    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Low, 0));
     write_at(&primary, 0, b"x");
-    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 0));
+    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Low, 0));
     write_at(&primary, 1, b"x");
     write_at(&primary, LONG_VALUE_BYTES + 1, b"appended");
-    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 1));
+    assert_eq!(replicate_changeset(&primary, &mut replica), (SealCost::Low, 1));
 }
 
 #[test]
@@ -506,16 +511,16 @@ fn changes_of_other_slots_are_not_logged() {
     set(&primary, MIGRATING[0].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
     let changed = [slots[0], slots[1]].map(|slot| primary.lock(0).last_change(local_slot(&primary, slot)));
     assert_eq!(changed, [Some(first), None]);
-    let block = primary.lock(0).seal().expect("a change");
+    let changeset = primary.lock(0).seal().expect("a change");
     assert_eq!(
-        changes(&block).into_iter().map(|(slot, _)| slot).collect::<Vec<_>>(),
+        changes(&changeset).into_iter().map(|(slot, _)| slot).collect::<Vec<_>>(),
         [local_slot(&primary, slots[0])]
     );
     assert_eq!(primary.take_logged_shards(), ShardSet::of(0));
 }
 
 #[test]
-fn a_small_node_keeps_blocks_for_a_short_pause() {
+fn a_small_node_keeps_changesets_for_a_short_pause() {
     let primary = keyspace(4, Policy::NoEviction, 1);
     let slot = migrating_slots()[0];
     primary.set_limit_bytes(64 << 20);
@@ -526,7 +531,7 @@ fn a_small_node_keeps_blocks_for_a_short_pause() {
         set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 4_000], ExpiryUpdate::Clear, START_MS);
         assert!(primary.lock(shard).seal().is_some());
     }
-    assert_eq!(primary.lock(shard).blocks_from(first).map(|blocks| blocks.len()), Some(50));
+    assert_eq!(primary.lock(shard).changesets_from(first).map(|changesets| changesets.len()), Some(50));
 }
 
 #[test]
@@ -565,16 +570,16 @@ fn a_log_beyond_its_bounds_is_dropped() {
     set(&primary, MIGRATING[0].as_bytes(), &[b'v'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
     let before = primary.used_bytes();
     let first = primary.lock(0).log_slots(&[number]);
-    for _ in 0..UNIT_BYTES_MAX / VALUE_BYTES {
+    for _ in 0..ATOMIC_BATCH_BYTES_MAX / VALUE_BYTES {
         set(&primary, MIGRATING[0].as_bytes(), &[b'w'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
     }
-    assert!(primary.used_bytes() < before + 3 * UNIT_BYTES_MAX as u64);
-    // A replica that needs the dropped block must receive a copy. The next one takes the place of its number.
+    assert!(primary.used_bytes() < before + 3 * ATOMIC_BATCH_BYTES_MAX as u64);
+    // A replica that needs the dropped changeset must receive a copy. The next one takes the place of its number.
     set(&primary, MIGRATING[0].as_bytes(), &[b'x'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
-    let block = primary.lock(0).seal().expect("a change");
-    assert!(block.number > first && block.bytes() < UNIT_BYTES_MAX / 2);
-    assert_eq!(primary.lock(0).blocks_from(first), None);
-    assert_eq!(primary.lock(0).blocks_from(block.number), Some(vec![block]));
+    let changeset = primary.lock(0).seal().expect("a change");
+    assert!(changeset.number > first && changeset.bytes() < ATOMIC_BATCH_BYTES_MAX / 2);
+    assert_eq!(primary.lock(0).changesets_from(first), None);
+    assert_eq!(primary.lock(0).changesets_from(changeset.number), Some(vec![changeset]));
     primary.lock(0).unlog_slots(&[number]);
     assert!(primary.lock(0).log_slots(&[number]) > first + 1, "no number is used twice");
     primary.lock(0).unlog_slots(&[number]);

@@ -19,7 +19,7 @@ use crate::index::ScanPosition;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
 use crate::transfer::export::SlotExport;
-use crate::transfer::import::{ImportError, SlotImport};
+use crate::transfer::incoming::{ApplyError, IncomingSlots};
 use crate::transfer::record::{PART_BYTES, Record, RecordError};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::transfer::slots::PURGED_PER_STEP;
@@ -140,14 +140,14 @@ fn purge(keyspace: &Keyspace) {
 }
 
 pub(crate) fn deliver(
-    import: &mut SlotImport,
+    incoming: &mut IncomingSlots,
     target: &Keyspace,
     frame: &[u8],
     now_ms: u64,
-) -> Result<(), ImportError> {
+) -> Result<(), ApplyError> {
     let mut rest = frame;
     while !rest.is_empty() {
-        rest = &rest[import.apply(target, rest, now_ms)?..];
+        rest = &rest[incoming.apply(target, rest, now_ms)?..];
     }
     Ok(())
 }
@@ -155,7 +155,7 @@ pub(crate) fn deliver(
 /// Sends everything that is left.
 pub(crate) fn send_all(
     export: &mut SlotExport,
-    import: &mut SlotImport,
+    incoming: &mut IncomingSlots,
     source: &Keyspace,
     target: &Keyspace,
     now_ms: u64,
@@ -167,7 +167,7 @@ pub(crate) fn send_all(
         if !more && buffer.is_empty() {
             return;
         }
-        deliver(import, target, &drain(&mut buffer), now_ms).expect("the records are valid");
+        deliver(incoming, target, &drain(&mut buffer), now_ms).expect("the records are valid");
     }
 }
 
@@ -190,7 +190,7 @@ fn clients_on_other_threads_lose_nothing() {
     }
     let slots = migrating_slots();
     let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &slots);
+    let mut incoming = IncomingSlots::begin(&target, &slots);
     std::thread::scope(|scope| {
         for seed in 0..2 {
             let source = &source;
@@ -205,9 +205,9 @@ fn clients_on_other_threads_lose_nothing() {
                 }
             });
         }
-        send_all(&mut export, &mut import, &source, &target, START_MS);
+        send_all(&mut export, &mut incoming, &source, &target, START_MS);
     });
-    send_all(&mut export, &mut import, &source, &target, START_MS);
+    send_all(&mut export, &mut incoming, &source, &target, START_MS);
     assert!(entries(&source, &slots) == entries(&target, &slots));
 }
 
@@ -219,12 +219,12 @@ fn the_bound_of_dirty_keys_grows_with_the_memory_limit() {
         source.set_limit_bytes(limit_bytes);
         let slots = migrating_slots();
         let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
-        let mut import = SlotImport::begin(&target, &slots);
+        let mut incoming = IncomingSlots::begin(&target, &slots);
         for number in 0..100_000 {
             let name = format!("{}{number}", MIGRATING[0]);
             set(&source, name.as_bytes(), b"v", ExpiryUpdate::Clear, START_MS);
         }
-        send_all(&mut export, &mut import, &source, &target, START_MS);
+        send_all(&mut export, &mut incoming, &source, &target, START_MS);
         assert_eq!(export.overflows(), overflows);
         assert!(entries(&source, &slots) == entries(&target, &slots));
     }
@@ -254,13 +254,13 @@ fn parts_are_put_together_or_refused() {
     let (source, records) = parts();
     assert_eq!(records.len(), 3);
     let target = keyspace(1, Policy::AllkeysLru, 2);
-    let mut import = SlotImport::begin(&target, &migrating_slots());
-    import.set_clock_offset(START_MS, START_MS + 70);
+    let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
+    incoming.set_clock_offset(START_MS, START_MS + 70);
     let mut absent = Vec::new();
     Record::Absent { key: MIGRATING[1].as_bytes() }.encode_into(&mut absent);
-    let out_of_sequence = Err(ImportError::OutOfSequence);
+    let out_of_sequence = Err(ApplyError::OutOfSequence);
     for at in 0..records.len() {
-        let mut send = |record: &[u8]| import.apply(&target, record, START_MS + 70).map(drop);
+        let mut send = |record: &[u8]| incoming.apply(&target, record, START_MS + 70).map(drop);
         // Sends a part without its beginning, one too many, and a record in between.
         if at > 0 {
             assert_eq!(send(&absent), Ok(()));
@@ -292,26 +292,26 @@ fn nothing_is_written_outside_the_slots_that_arrive() {
     set(&target, b"{d}", b"there", ExpiryUpdate::Clear, START_MS);
 
     let slots = [slot_of(b"{a}"), slot_of(b"{b}")];
-    let mut import = SlotImport::begin(&target, &slots);
+    let mut incoming = IncomingSlots::begin(&target, &slots);
 
-    SlotImport::begin(&target, &[slot_of(b"{c}")]);
+    IncomingSlots::begin(&target, &[slot_of(b"{c}")]);
     for tag in ["{d}", "{c}"] {
         let mut frame = Vec::new();
         Record::Absent { key: tag.as_bytes() }.encode_into(&mut frame);
         let slot = slot_of(tag.as_bytes());
-        assert_eq!(import.apply(&target, &frame, START_MS), Err(ImportError::UnexpectedSlot(slot)));
+        assert_eq!(incoming.apply(&target, &frame, START_MS), Err(ApplyError::UnexpectedSlot(slot)));
     }
     let mut clear = Vec::new();
     Record::Clear { slot: slot_of(b"{d}") }.encode_into(&mut clear);
-    assert_eq!(import.apply(&target, &clear, START_MS), Err(ImportError::UnexpectedSlot(slot_of(b"{d}"))));
-    let version = Err(ImportError::Malformed(RecordError::UnsupportedVersion));
-    assert_eq!(import.apply(&target, &[0xFF], START_MS), version);
+    assert_eq!(incoming.apply(&target, &clear, START_MS), Err(ApplyError::UnexpectedSlot(slot_of(b"{d}"))));
+    let version = Err(ApplyError::Malformed(RecordError::UnsupportedVersion));
+    assert_eq!(incoming.apply(&target, &[0xFF], START_MS), version);
     // Late records are rejected once the slot is owned.
     let mut late = Vec::new();
     Record::Absent { key: b"{a}" }.encode_into(&mut late);
-    assert_eq!(import.apply(&target, &late, START_MS), Ok(late.len()));
+    assert_eq!(incoming.apply(&target, &late, START_MS), Ok(late.len()));
     target.show_slot(slots[0]);
-    assert_eq!(import.apply(&target, &late, START_MS), Err(ImportError::UnexpectedSlot(slots[0])));
+    assert_eq!(incoming.apply(&target, &late, START_MS), Err(ApplyError::UnexpectedSlot(slots[0])));
     target.show_slot(slot_of(b"{c}"));
     for &slot in &slots {
         target.show_slot(slot);
@@ -324,17 +324,17 @@ fn without_room_nothing_arrives_under_noeviction() {
     let (_, records) = parts();
     let target = keyspace(0, Policy::NoEviction, 2);
     target.set_limit_bytes(target.used_bytes() + 10_000);
-    let mut import = SlotImport::begin(&target, &migrating_slots());
+    let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     set(&target, OWN.as_bytes(), &[7; 30_000], ExpiryUpdate::Clear, START_MS);
-    assert_eq!(import.apply(&target, &records[0], START_MS), Err(ImportError::OutOfMemory));
+    assert_eq!(incoming.apply(&target, &records[0], START_MS), Err(ApplyError::OutOfMemory));
     purge(&target);
     // With eviction the same records are applied, and hidden entries may be evicted.
     let target = keyspace(0, Policy::AllkeysLru, 2);
     target.set_limit_bytes(target.used_bytes() + 4_000_000);
-    let mut import = SlotImport::begin(&target, &migrating_slots());
+    let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
     for _ in 0..3 {
         for record in &records {
-            import.apply(&target, record, START_MS).expect("the records are valid");
+            incoming.apply(&target, record, START_MS).expect("the records are valid");
         }
     }
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
@@ -369,8 +369,8 @@ fn what_was_hot_stays_hot() {
     }
     set(&source, cold, b"v", ExpiryUpdate::Clear, START_MS);
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &migrating_slots());
-    send_all(&mut export, &mut import, &source, &target, START_MS);
+    let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
+    send_all(&mut export, &mut incoming, &source, &target, START_MS);
     let meta = |keyspace: &Keyspace, key: &[u8]| {
         let mut shard = keyspace.lock(0);
         let db = shard.db(0);

@@ -21,7 +21,7 @@ use crate::keyspace::Keyspace;
 use crate::memory::defrag::Defragmenter;
 use crate::tests::{is_compressed_seed, stir_compression};
 use crate::transfer::export::SlotExport;
-use crate::transfer::import::SlotImport;
+use crate::transfer::incoming::IncomingSlots;
 use crate::transfer::send_buffer::SendBuffer;
 use larder_base::rng::Rng;
 
@@ -32,7 +32,7 @@ struct World {
     source: Keyspace,
     target: Keyspace,
     source_export: SlotExport,
-    target_import: SlotImport,
+    target_incoming: IncomingSlots,
     send_buffer: SendBuffer,
     wire: VecDeque<Vec<u8>>,
     rng: Rng,
@@ -64,7 +64,7 @@ impl World {
         }
         Self {
             source_export: SlotExport::begin(&source, &slots).expect("no migration is in progress"),
-            target_import: SlotImport::begin(&target, &slots),
+            target_incoming: IncomingSlots::begin(&target, &slots),
             source,
             target,
             send_buffer: SendBuffer::default(),
@@ -134,7 +134,7 @@ impl World {
         let slots = migrating_slots();
         self.source_export = SlotExport::begin(&self.source, &slots).expect("the previous export ended");
         super::purge(&self.target);
-        self.target_import = SlotImport::begin(&self.target, &slots);
+        self.target_incoming = IncomingSlots::begin(&self.target, &slots);
     }
 
     fn step(&mut self) {
@@ -157,7 +157,7 @@ impl World {
             }
             90..=95 => {
                 if let Some(frame) = self.wire.pop_front() {
-                    deliver(&mut self.target_import, &self.target, &frame, self.now_ms)
+                    deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms)
                         .expect("the records are valid");
                 }
             }
@@ -233,13 +233,13 @@ impl World {
     fn finish(mut self) {
         let frames = std::mem::take(&mut self.wire);
         for frame in frames {
-            deliver(&mut self.target_import, &self.target, &frame, self.now_ms)
+            deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms)
                 .expect("the records are valid");
         }
         let mut frame = Vec::new();
         while self.send_buffer.fill(&mut frame, usize::MAX) {}
-        deliver(&mut self.target_import, &self.target, &frame, self.now_ms).expect("the records are valid");
-        send_all(&mut self.source_export, &mut self.target_import, &self.source, &self.target, self.now_ms);
+        deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms).expect("the records are valid");
+        send_all(&mut self.source_export, &mut self.target_incoming, &self.source, &self.target, self.now_ms);
         assert_eq!(
             (self.source_export.changes_left(&self.source), self.source_export.is_scanning()),
             (0, false)

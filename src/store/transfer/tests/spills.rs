@@ -75,7 +75,7 @@ fn checksums(keyspace: &Keyspace) -> Vec<u64> {
 }
 
 #[test]
-fn a_replica_has_the_same_strings_spilled_after_its_copy_and_after_each_unit() {
+fn a_replica_has_the_same_strings_spilled_after_its_copy_and_after_each_atomic_batch() {
     for seed in 0..4 {
         let mut rng = Rng::seeded(seed);
         let primary = keyspace(1, Policy::AllkeysLru, seed);

@@ -333,7 +333,7 @@ fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
 pub fn self_test() -> bool {
     let mut sparse = empty();
     let mut dense = empty();
-    let mut plain = [0u8; REGISTERS];
+    let mut unpacked = [0u8; REGISTERS];
     if to_dense(&mut dense).is_err() {
         return false;
     }
@@ -343,14 +343,14 @@ pub fn self_test() -> bool {
         if raised != Ok(raise_dense(&mut dense, index, value)) {
             return false;
         }
-        plain[index] = plain[index].max(value);
+        unpacked[index] = unpacked[index].max(value);
         let seen = number + 1;
         if seen.is_power_of_two() || seen == SELF_TEST_ELEMENTS {
-            let counts = (count(&sparse), count(&dense), count_registers(&plain));
-            let (Ok(of_sparse), Ok(of_dense), of_plain) = counts else { return false };
+            let counts = (count(&sparse), count(&dense), count_registers(&unpacked));
+            let (Ok(of_sparse), Ok(of_dense), of_unpacked) = counts else { return false };
             // About six standard errors, and a margin for small counts.
             let allowed = seen / 20 + 2;
-            if of_sparse != of_dense || of_dense != of_plain || of_plain.abs_diff(seen) > allowed {
+            if of_sparse != of_dense || of_dense != of_unpacked || of_unpacked.abs_diff(seen) > allowed {
                 return false;
             }
         }

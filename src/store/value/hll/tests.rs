@@ -1,4 +1,4 @@
-//! HyperLogLogs against plain register arrays, and against corrupt bytes.
+//! HyperLogLogs against unpacked register arrays, and against corrupt bytes.
 
 use super::{
     DENSE_BYTES, HEADER_BYTES, HllEncoding, REGISTERS, cached_count, count, count_registers, empty, encoding,
@@ -23,43 +23,43 @@ fn the_hash_matches_redis() {
 fn dense_registers_do_not_overlap() {
     let mut rng = Rng::seeded(1);
     let mut packed = vec![0; DENSE_BYTES - HEADER_BYTES];
-    let mut plain = vec![0; REGISTERS];
+    let mut unpacked = vec![0; REGISTERS];
     for _ in 0..50_000 {
         let index = rng.below(REGISTERS as u64) as usize;
         let value = rng.below(64) as u8;
         set(&mut packed, index, value);
-        plain[index] = value;
+        unpacked[index] = value;
         let near = index.saturating_sub(2)..(index + 3).min(REGISTERS);
         for index in near {
-            assert_eq!(get(&packed, index), plain[index]);
+            assert_eq!(get(&packed, index), unpacked[index]);
         }
     }
 }
 
 #[test]
-fn sparse_registers_match_plain_ones() {
+fn sparse_registers_match_unpacked_ones() {
     let mut rng = Rng::seeded(2);
     for sparse_max in [30, 100, 3000, usize::MAX] {
         let mut bytes = empty();
-        let mut plain = [0u8; REGISTERS];
+        let mut unpacked = [0u8; REGISTERS];
         for round in 0..4000 {
             // Mostly few registers and small values, so that runs become adjacent.
             let index = if round % 3 == 0 { rng.below(REGISTERS as u64) } else { rng.below(200) } as usize;
             let value = 1 + rng.below(if round % 500 == 499 { 33 } else { 4 }) as u8;
-            let expected = plain[index] < value;
+            let expected = unpacked[index] < value;
             assert_eq!(raise(&mut bytes, index, value, sparse_max), Ok(expected));
-            plain[index] = plain[index].max(value);
+            unpacked[index] = unpacked[index].max(value);
             if expected && encoding(&bytes) == Some(HllEncoding::Sparse) {
                 assert_eq!(cached_count(&bytes), None);
                 assert!(bytes.len() <= sparse_max.max(18));
             }
         }
-        assert_eq!(*registers(&bytes).unwrap(), plain);
-        assert_eq!(count(&bytes), Ok(count_registers(&plain)));
+        assert_eq!(*registers(&bytes).unwrap(), unpacked);
+        assert_eq!(count(&bytes), Ok(count_registers(&unpacked)));
         let mut dense = bytes.clone();
         to_dense(&mut dense).unwrap();
         assert_eq!((dense.len(), encoding(&dense)), (DENSE_BYTES, Some(HllEncoding::Dense)));
-        assert_eq!(*registers(&dense).unwrap(), plain);
+        assert_eq!(*registers(&dense).unwrap(), unpacked);
         assert_eq!(count(&dense), count(&bytes));
     }
 }

@@ -80,7 +80,7 @@ pub fn take_text(bytes: &mut &[u8]) -> Result<Vec<u8>, MalformedValue> {
 
 /// A decoded length field.
 enum Length {
-    Plain(u64),
+    Number(u64),
     /// A special encoding of a string.
     Encoded(u8),
 }
@@ -142,7 +142,7 @@ impl<'a> RdbReader<'a> {
     fn any_length(&mut self) -> Result<Length, MalformedValue> {
         let first = self.byte()?;
         let low = first & !mark::KIND;
-        Ok(Length::Plain(match first & mark::KIND {
+        Ok(Length::Number(match first & mark::KIND {
             mark::SIX_BITS => u64::from(low),
             mark::FOURTEEN_BITS => u64::from(low) << 8 | u64::from(self.byte()?),
             mark::ENCODED => return Ok(Length::Encoded(low)),
@@ -155,7 +155,7 @@ impl<'a> RdbReader<'a> {
     /// Reads a number in the format of a length.
     pub fn number(&mut self) -> Result<u64, MalformedValue> {
         match self.any_length()? {
-            Length::Plain(number) => Ok(number),
+            Length::Number(number) => Ok(number),
             Length::Encoded(_) => Err(MalformedValue),
         }
     }
@@ -178,7 +178,7 @@ impl<'a> RdbReader<'a> {
     pub fn string(&mut self) -> Result<Cow<'a, [u8]>, MalformedValue> {
         let integer = |value: i64| Cow::Owned(IntegerText::new().format(value).to_vec());
         Ok(match self.any_length()? {
-            Length::Plain(length) => {
+            Length::Number(length) => {
                 Cow::Borrowed(self.take(usize::try_from(length).map_err(|_| MalformedValue)?)?)
             }
             Length::Encoded(string::INT8) => integer(i64::from(i8::from_le_bytes(self.array()?))),
@@ -197,7 +197,7 @@ impl<'a> RdbReader<'a> {
     /// Skips a string without decompressing it.
     pub fn skip_string(&mut self) -> Result<(), MalformedValue> {
         let length = match self.any_length()? {
-            Length::Plain(length) => usize::try_from(length).map_err(|_| MalformedValue)?,
+            Length::Number(length) => usize::try_from(length).map_err(|_| MalformedValue)?,
             Length::Encoded(string::INT8) => size_of::<i8>(),
             Length::Encoded(string::INT16) => size_of::<i16>(),
             Length::Encoded(string::INT32) => size_of::<i32>(),

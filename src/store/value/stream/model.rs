@@ -1,4 +1,4 @@
-//! Streams against a plain map after random operations, and the node layout against bytes from Redis.
+//! Streams against a simple map after random operations, and the node layout against bytes from Redis.
 
 use crate::value::Thresholds;
 use crate::value::listpack::{Pack, PackBuf};

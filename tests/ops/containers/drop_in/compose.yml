@@ -1,4 +1,4 @@
-# The Redis or Valkey service of ten public projects, each written again with the same shape and Larder's image.
+# The Redis or Valkey service of ten public projects, each written again with the same structure and Larder's image.
 # No service publishes a port here, and all health checks inherit the interval of the image.
 
 services:

@@ -1,12 +1,12 @@
-//! A sealed block of a replication log.
+//! A sealed changeset of a replication log.
 //!
 //! ```text
-//! block     segments
-//! segment   frames, or one long entry
-//! frame     slot within the shard (2 bytes) · length (4 bytes) · a record
+//! changeset  segments
+//! segment    frames, or one long entry
+//! frame      slot within the shard (2 bytes) · length (4 bytes) · a record
 //! ```
 //! Numbers are little-endian. The records are those of [`crate::transfer::record`]. A long entry is split into
-//! records only when a [`BlockReader`] reaches it, so a long string is never copied as a whole.
+//! records only when a [`ChangesetReader`] reaches it, so a long string is never copied as a whole.
 
 use std::sync::Arc;
 
@@ -20,17 +20,17 @@ const HEAD_BYTES: usize = 6;
 
 /// Changes of one shard between two points in time at which no command was running there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct Changeset {
     /// Position in the log of the shard.
     pub number: u64,
     /// Changes of all replicated slots, in order.
     pub(super) segments: Vec<Segment>,
-    /// Whether the state after this block is one that clients could see. Otherwise replicas apply it together with
+    /// Whether the state after this changeset is one that clients could see. Otherwise replicas apply it together with
     /// the next one.
-    pub ends_unit: bool,
+    pub ends_batch: bool,
 }
 
-/// Consecutive changes of a block.
+/// Consecutive changes within a changeset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Segment {
     Frames(Bytes),
@@ -48,13 +48,13 @@ impl Segment {
     }
 }
 
-impl Block {
-    /// Approximate memory of the block in bytes.
+impl Changeset {
+    /// Approximate memory of the changeset in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.segments.iter().map(Segment::bytes).sum::<usize>()
     }
 
-    /// Bytes of long strings that the block references instead of copying them. [`Block::bytes`] includes them.
+    /// Bytes of long strings that the changeset references instead of copying them. [`Changeset::bytes`] includes them.
     pub(super) fn shared_bytes(&self) -> usize {
         let shared = |segment: &Segment| match segment {
             Segment::Frames(_) => 0,
@@ -63,7 +63,7 @@ impl Block {
         self.segments.iter().map(shared).sum()
     }
 
-    /// A block with only the changes of the slots that `is_kept` accepts.
+    /// A changeset with only the changes of the slots that `is_kept` accepts.
     pub(super) fn filtered(&self, is_kept: impl Fn(LocalSlot) -> bool) -> Self {
         let filter = |segment: &Segment| match segment {
             Segment::Frames(frames) => {
@@ -75,10 +75,10 @@ impl Block {
     }
 }
 
-/// Reads the changes of a block in order, in any number of steps.
+/// Reads the changes of a changeset in order, in any number of steps.
 #[derive(Debug)]
-pub struct BlockReader {
-    block: Arc<Block>,
+pub struct ChangesetReader {
+    changeset: Arc<Changeset>,
     segment: usize,
     /// Bytes of the segment that were read.
     offset: usize,
@@ -86,18 +86,18 @@ pub struct BlockReader {
     record: Vec<u8>,
 }
 
-impl BlockReader {
+impl ChangesetReader {
     /// Begins with the first change.
-    pub fn new(block: Arc<Block>) -> Self {
-        Self { block, segment: 0, offset: 0, record: Vec::new() }
+    pub fn new(changeset: Arc<Changeset>) -> Self {
+        Self { changeset, segment: 0, offset: 0, record: Vec::new() }
     }
 
-    /// The block that is being read.
-    pub fn block(&self) -> &Block {
-        &self.block
+    /// The changeset that is being read.
+    pub fn changeset(&self) -> &Changeset {
+        &self.changeset
     }
 
-    /// Passes the next records to `put`, until it returns false. Returns whether the block has ended.
+    /// Passes the next records to `put`, until it returns false. Returns whether the changeset has ended.
     ///
     /// `select` gets each record's slot. It returns `None` to skip the record, or a value that
     /// `put` receives with the record.
@@ -107,7 +107,7 @@ impl BlockReader {
         mut put: impl FnMut(S, &[u8]) -> bool,
     ) -> bool {
         let mut has_room = true;
-        while has_room && let Some(segment) = self.block.segments.get(self.segment) {
+        while has_room && let Some(segment) = self.changeset.segments.get(self.segment) {
             // The offset at which the segment continues; `None` once it has ended.
             let mut next = None;
             match segment {
@@ -135,7 +135,7 @@ impl BlockReader {
             self.segment += usize::from(next.is_none());
             self.offset = next.unwrap_or(0);
         }
-        self.segment == self.block.segments.len()
+        self.segment == self.changeset.segments.len()
     }
 }
 

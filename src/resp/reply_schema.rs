@@ -1,16 +1,16 @@
-//! Declared reply shapes: the possible replies of a command, as `const` data in its specification. Tests check
+//! Reply schemas: the possible replies of a command, as `const` data in its specification. Tests check
 //! every reply against them.
 //!
-//! One shape covers both protocol versions. In RESP2, a map is a flat array, a set an array, a double its text, a
-//! boolean 0 or 1, and verbatim text a bulk string. Errors are always allowed and not part of a shape.
+//! One schema covers both protocol versions. In RESP2, a map is a flat array, a set an array, a double its text, a
+//! boolean 0 or 1, and verbatim text a bulk string. Errors are always allowed and not part of a schema.
 
 use crate::reply::Proto;
 use crate::reply_framing::split_elements;
 use larder_base::num::{self, long_double};
 
-/// The shape of a reply.
+/// The schema of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum Schema {
     /// `+OK`
     Ok,
     /// Any simple string.
@@ -22,17 +22,17 @@ pub enum Shape {
     BulkOrNull,
     /// Null of any type.
     Null,
-    /// Any number of elements of one shape.
-    Array(&'static Shape),
-    ArrayOrNull(&'static Shape),
+    /// Any number of elements of one schema.
+    Array(&'static Schema),
+    ArrayOrNull(&'static Schema),
     /// Exactly these elements.
-    Tuple(&'static [Shape]),
+    Tuple(&'static [Schema]),
     /// Keys and values; a flat array in RESP2.
-    Map(&'static Shape, &'static Shape),
+    Map(&'static Schema, &'static Schema),
     /// An array in RESP2.
-    Set(&'static Shape),
+    Set(&'static Schema),
     /// A push message of exactly these elements; an array in RESP2.
-    Push(&'static [Shape]),
+    Push(&'static [Schema]),
     /// Its text in RESP2.
     Double,
     DoubleOrNull,
@@ -40,27 +40,27 @@ pub enum Shape {
     Boolean,
     /// A bulk string in RESP2.
     Verbatim,
-    OneOf(&'static [Shape]),
+    OneOf(&'static [Schema]),
     Any,
     /// The command returns only errors.
     Nothing,
 }
 
-/// A reply that does not have its shape. The text has the expected and the actual reply.
+/// A reply that does not have its schema. The text has the expected and the actual reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct ShapeMismatch(pub String);
+pub struct SchemaMismatch(pub String);
 
-impl Shape {
-    /// Checks whether `reply`, one complete reply in version `proto`, has this shape. Errors match every shape.
+impl Schema {
+    /// Checks whether `reply`, one complete reply in version `proto`, has this schema. Errors match every schema.
     ///
     /// # Errors
     /// A message with the expected and the actual reply.
-    pub fn check(&self, reply: &[u8], proto: Proto) -> Result<(), ShapeMismatch> {
+    pub fn check(&self, reply: &[u8], proto: Proto) -> Result<(), SchemaMismatch> {
         if reply.starts_with(b"-") || self.fits(reply, proto) {
             return Ok(());
         }
-        Err(ShapeMismatch(format!("expected {self:?} under {proto:?}, got {}", reply.escape_ascii())))
+        Err(SchemaMismatch(format!("expected {self:?} under {proto:?}, got {}", reply.escape_ascii())))
     }
 
     fn fits(&self, reply: &[u8], proto: Proto) -> bool {
@@ -83,32 +83,35 @@ impl Shape {
             Self::BulkOrNull => kind == b'$' || is_null,
             Self::Array(each) => kind == b'*' && all_fit(&[**each], reply, proto),
             Self::ArrayOrNull(each) => is_null || Self::Array(each).fits(reply, proto),
-            Self::Tuple(shapes) => kind == b'*' && each_fits(shapes, reply, proto),
+            Self::Tuple(schemas) => kind == b'*' && each_fits(schemas, reply, proto),
             Self::Map(key, value) => is_kind(b'%', b'*') && all_fit(&[**key, **value], reply, proto),
             Self::Set(each) => is_kind(b'~', b'*') && all_fit(&[**each], reply, proto),
-            Self::Push(shapes) => is_kind(b'>', b'*') && each_fits(shapes, reply, proto),
+            Self::Push(schemas) => is_kind(b'>', b'*') && each_fits(schemas, reply, proto),
             Self::Double => is_kind(b',', b'$') && is_double(if resp3 { line } else { bulk_text(line) }),
             Self::DoubleOrNull => is_null || Self::Double.fits(reply, proto),
             Self::Boolean if resp3 => matches!(reply, b"#t\r\n" | b"#f\r\n"),
             Self::Boolean => matches!(reply, b":0\r\n" | b":1\r\n"),
             Self::Verbatim => is_kind(b'=', b'$') && !is_null,
-            Self::OneOf(shapes) => shapes.iter().any(|shape| shape.fits(reply, proto)),
+            Self::OneOf(schemas) => schemas.iter().any(|schema| schema.fits(reply, proto)),
         }
     }
 }
 
-/// Whether the elements are any number of repetitions of `shapes`.
-fn all_fit(shapes: &[Shape], reply: &[u8], proto: Proto) -> bool {
+/// Whether the elements are any number of repetitions of `schemas`.
+fn all_fit(schemas: &[Schema], reply: &[u8], proto: Proto) -> bool {
     split_elements(reply).is_some_and(|elements| {
-        elements.len().is_multiple_of(shapes.len())
-            && elements.iter().zip(shapes.iter().cycle()).all(|(element, shape)| shape.fits(element, proto))
+        elements.len().is_multiple_of(schemas.len())
+            && elements
+                .iter()
+                .zip(schemas.iter().cycle())
+                .all(|(element, schema)| schema.fits(element, proto))
     })
 }
 
-fn each_fits(shapes: &[Shape], reply: &[u8], proto: Proto) -> bool {
+fn each_fits(schemas: &[Schema], reply: &[u8], proto: Proto) -> bool {
     split_elements(reply).is_some_and(|elements| {
-        elements.len() == shapes.len()
-            && elements.iter().zip(shapes).all(|(element, shape)| shape.fits(element, proto))
+        elements.len() == schemas.len()
+            && elements.iter().zip(schemas).all(|(element, schema)| schema.fits(element, proto))
     })
 }
 
@@ -124,45 +127,45 @@ fn is_double(text: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Shape;
+    use super::Schema;
     use crate::reply::Proto::{self, Resp2, Resp3};
 
-    fn fits(shape: &Shape, bytes: &[u8], proto: Proto) -> bool {
-        shape.check(bytes, proto).is_ok()
+    fn fits(schema: &Schema, bytes: &[u8], proto: Proto) -> bool {
+        schema.check(bytes, proto).is_ok()
     }
 
     #[test]
-    fn shapes_differ_by_protocol() {
-        const COUNTS: Shape = Shape::Map(&Shape::Bulk, &Shape::Integer);
-        let cases: &[(&Shape, &[u8], bool, bool)] = &[
-            (&Shape::Ok, b"+OK\r\n", true, true),
-            (&Shape::Ok, b"+QUEUED\r\n", false, false),
-            (&Shape::Ok, b"-ERR no\r\n", true, true),
-            (&Shape::Exactly("PONG"), b"+PONG\r\n", true, true),
+    fn schemas_differ_by_protocol() {
+        const COUNTS: Schema = Schema::Map(&Schema::Bulk, &Schema::Integer);
+        let cases: &[(&Schema, &[u8], bool, bool)] = &[
+            (&Schema::Ok, b"+OK\r\n", true, true),
+            (&Schema::Ok, b"+QUEUED\r\n", false, false),
+            (&Schema::Ok, b"-ERR no\r\n", true, true),
+            (&Schema::Exactly("PONG"), b"+PONG\r\n", true, true),
             (&COUNTS, b"*2\r\n$1\r\na\r\n:1\r\n", true, false),
             (&COUNTS, b"%1\r\n$1\r\na\r\n:1\r\n", false, true),
             (&COUNTS, b"*1\r\n$1\r\na\r\n", false, false),
-            (&Shape::Double, b"$3\r\n1.5\r\n", true, false),
-            (&Shape::Double, b",1.5\r\n", false, true),
-            (&Shape::Boolean, b":1\r\n", true, false),
-            (&Shape::Boolean, b":2\r\n", false, false),
-            (&Shape::Verbatim, b"=5\r\ntxt:a\r\n", false, true),
-            (&Shape::Set(&Shape::Bulk), b"~0\r\n", false, true),
-            (&Shape::BulkOrNull, b"$-1\r\n", true, true),
-            (&Shape::Bulk, b"_\r\n", false, false),
+            (&Schema::Double, b"$3\r\n1.5\r\n", true, false),
+            (&Schema::Double, b",1.5\r\n", false, true),
+            (&Schema::Boolean, b":1\r\n", true, false),
+            (&Schema::Boolean, b":2\r\n", false, false),
+            (&Schema::Verbatim, b"=5\r\ntxt:a\r\n", false, true),
+            (&Schema::Set(&Schema::Bulk), b"~0\r\n", false, true),
+            (&Schema::BulkOrNull, b"$-1\r\n", true, true),
+            (&Schema::Bulk, b"_\r\n", false, false),
             (
-                &Shape::Tuple(&[Shape::Bulk, Shape::Array(&Shape::Integer)]),
+                &Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Integer)]),
                 b"*2\r\n$0\r\n\r\n*1\r\n:1\r\n",
                 true,
                 true,
             ),
-            (&Shape::OneOf(&[Shape::Integer, Shape::Null]), b":1\r\n", true, true),
-            (&Shape::Nothing, b":1\r\n", false, false),
+            (&Schema::OneOf(&[Schema::Integer, Schema::Null]), b":1\r\n", true, true),
+            (&Schema::Nothing, b":1\r\n", false, false),
         ];
-        for (shape, bytes, resp2, resp3) in cases {
-            let name = format!("{shape:?} {}", bytes.escape_ascii());
-            assert_eq!(fits(shape, bytes, Resp2), *resp2, "{name} in RESP2");
-            assert_eq!(fits(shape, bytes, Resp3), *resp3, "{name} in RESP3");
+        for (schema, bytes, resp2, resp3) in cases {
+            let name = format!("{schema:?} {}", bytes.escape_ascii());
+            assert_eq!(fits(schema, bytes, Resp2), *resp2, "{name} in RESP2");
+            assert_eq!(fits(schema, bytes, Resp3), *resp3, "{name} in RESP3");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Defragmentation: selects the cells to move out of sparse blocks, so that their memory is released or serves
+//! Defragmentation: selects the cells to move out of sparse slabs, so that their memory is released or serves
 //! another size class. The arena's owner moves them, because it knows all references.
 
 use super::arena::{Arena, Handle};
 
-/// Size classes of which one search considers a block, and the blocks that it examines in each.
+/// Size classes of which one search considers a slab, and the slabs that it examines in each.
 const CLASSES_SAMPLED: usize = 8;
-const BLOCKS_SAMPLED: usize = 16;
+const SLABS_SAMPLED: usize = 16;
 /// Cells that one slice moves at most.
 const MOVES_MAX: usize = 64;
 /// A burst is the loss of this share of the entries within this time.
@@ -13,7 +13,7 @@ const BURST_SHARE: usize = 32;
 const BURST_MS: u64 = 1_000;
 
 /// Detects mass removals, such as the purge of migrated slots. Defragmentation pauses during a burst: the
-/// remaining entries of a sparse block are likely to be removed soon, and moving them would be wasted work.
+/// remaining entries of a sparse slab are likely to be removed soon, and moving them would be wasted work.
 #[derive(Debug, Default)]
 pub(crate) struct DeletionBurst {
     since_ms: u64,
@@ -39,63 +39,63 @@ impl DeletionBurst {
 pub(crate) struct DefragState {
     /// The used size class after which the next search begins.
     class: usize,
-    /// Block at which the search within a class begins.
-    first_block: usize,
-    /// The block that is being emptied, and the next cell to move.
+    /// Slab at which the search within a class begins.
+    first_slab: usize,
+    /// The slab that is being emptied, and the next cell to move.
     source: Option<(usize, usize)>,
-    /// This slice reaches the block's end.
+    /// This slice reaches the slab's end.
     is_last_slice: bool,
 }
 
 impl DefragState {
     /// Fills `moves` with the next cells to move. The owner moves them and then calls
-    /// [`DefragState::finish_slice`]. Returns false if no block is worth emptying.
+    /// [`DefragState::finish_slice`]. Returns false if no slab is worth emptying.
     pub(crate) fn next_moves(&mut self, arena: &mut Arena, moves: &mut Vec<Handle>) -> bool {
         moves.clear();
         self.is_last_slice = false;
-        let Some((block, from)) = self.source else { return self.choose_block(arena) };
-        moves.extend(arena.used_cells(block, from).take(MOVES_MAX));
+        let Some((slab, from)) = self.source else { return self.choose_slab(arena) };
+        moves.extend(arena.used_cells(slab, from).take(MOVES_MAX));
         self.is_last_slice = moves.len() < MOVES_MAX;
-        self.source = Some((block, moves.last().map_or(from, |handle| handle.cell() + 1)));
+        self.source = Some((slab, moves.last().map_or(from, |handle| handle.cell() + 1)));
         true
     }
 
-    /// Ends a slice. If not all cells could be moved, or at the block's end, the next slice chooses another block.
+    /// Ends a slice. If not all cells could be moved, or at the slab's end, the next slice chooses another slab.
     pub(crate) fn finish_slice(&mut self, arena: &mut Arena, moved_all: bool) {
-        if let Some((block, _)) = self.source
+        if let Some((slab, _)) = self.source
             && (self.is_last_slice || !moved_all)
         {
-            arena.unretire(block);
+            arena.unretire(slab);
             self.source = None;
         }
     }
 
-    /// The block that is being emptied, which takes no new entries.
+    /// The slab that is being emptied, which takes no new entries.
     #[cfg(test)]
-    pub(crate) fn retired_block(&self) -> Option<usize> {
-        self.source.map(|(block, _)| block)
+    pub(crate) fn retired_slab(&self) -> Option<usize> {
+        self.source.map(|(slab, _)| slab)
     }
 
-    /// Chooses the sparsest block from a sample of classes with enough free cells elsewhere.
-    fn choose_block(&mut self, arena: &mut Arena) -> bool {
+    /// Chooses the sparsest slab from a sample of classes with enough free cells elsewhere.
+    fn choose_slab(&mut self, arena: &mut Arena) -> bool {
         let mut best: Option<(usize, usize, usize)> = None;
         let mut examined = 0;
         for _ in 0..arena.used_classes() {
             self.class = (self.class + 1) % arena.used_classes();
-            let sparsest = arena.sparsest(self.class, self.first_block, BLOCKS_SAMPLED);
-            let Some((block, live, cells)) = sparsest else { continue };
+            let sparsest = arena.sparsest(self.class, self.first_slab, SLABS_SAMPLED);
+            let Some((slab, live, cells)) = sparsest else { continue };
             if best.is_none_or(|(_, least, of)| live * of < least * cells) {
-                best = Some((block, live, cells));
+                best = Some((slab, live, cells));
             }
             examined += 1;
             if examined == CLASSES_SAMPLED {
                 break;
             }
         }
-        self.first_block = self.first_block.wrapping_add(BLOCKS_SAMPLED);
-        let Some((block, _, _)) = best else { return false };
-        arena.retire(block);
-        self.source = Some((block, 0));
+        self.first_slab = self.first_slab.wrapping_add(SLABS_SAMPLED);
+        let Some((slab, _, _)) = best else { return false };
+        arena.retire(slab);
+        self.source = Some((slab, 0));
         true
     }
 }

@@ -1,16 +1,16 @@
 //! Format of the changes that a primary sends to a replica, as the payload of
-//! [`RpcRequest::Blocks`](crate::rpc::message::RpcRequest::Blocks).
+//! [`RpcRequest::Changesets`](crate::rpc::message::RpcRequest::Changesets).
 //!
 //! ```text
 //! payload   parts
-//! part      shard (1 byte) · ends the unit (1) · number of the block (8) · length (4) · bytes of changes
+//! part      shard (1 byte) · ends the batch (1) · number of the changeset (8) · length (4) · bytes of changes
 //! change    slot (2 bytes) · length (4) · records
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
 //! [`larder_store::transfer::record`]. They name only their keys, so the slot tells the replica their database.
 //!
-//! The changes of a long block are split into several parts. A replica accepts a split at any byte. It joins the parts of
-//! a shard until one ends the unit, and then applies all their changes.
+//! The changes of a long changeset are split into several parts. A replica accepts a split at any byte. It joins the parts of
+//! a shard until one ends the atomic batch, and then applies all their changes.
 
 use std::iter::from_fn;
 use std::mem::replace;
@@ -23,21 +23,21 @@ use larder_base::slot::Slot;
 pub(crate) const PART_HEAD_BYTES: usize = 14;
 /// Length of a change without its records.
 const CHANGE_HEAD_BYTES: usize = 6;
-/// Buffered bytes of a [`PartialUnit`] from which the complete changes among them become a chunk.
+/// Buffered bytes of a [`PartialBatch`] from which the complete changes among them become a chunk.
 const CHUNK_BYTES: usize = 128 * 1024;
 
-/// A part of a block.
+/// A part of a changeset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BlockPart<'a> {
+pub struct ChangesetPart<'a> {
     pub shard: u8,
     /// Whether the replica can apply the changes up to the end of this part.
-    pub ends_unit: bool,
-    /// Number of the block in the log of the shard.
+    pub ends_batch: bool,
+    /// Number of the changeset in the log of the shard.
     pub number: u64,
     pub changes: &'a [u8],
 }
 
-impl<'a> BlockPart<'a> {
+impl<'a> ChangesetPart<'a> {
     /// Appends the part.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.head());
@@ -48,7 +48,7 @@ impl<'a> BlockPart<'a> {
     pub(crate) fn head(&self) -> [u8; PART_HEAD_BYTES] {
         let mut head = [0; PART_HEAD_BYTES];
         head[0] = self.shard;
-        head[1] = u8::from(self.ends_unit);
+        head[1] = u8::from(self.ends_batch);
         head[2..10].copy_from_slice(&self.number.to_le_bytes());
         head[10..].copy_from_slice(&(self.changes.len() as u32).to_le_bytes());
         head
@@ -57,26 +57,26 @@ impl<'a> BlockPart<'a> {
     /// Splits the first part off a payload. `None` if it is malformed.
     fn split_first(payload: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (head, rest) = payload.split_first_chunk::<PART_HEAD_BYTES>()?;
-        let [shard, ends_unit @ (0 | 1), n0, n1, n2, n3, n4, n5, n6, n7, length @ ..] = *head else {
+        let [shard, ends_batch @ (0 | 1), n0, n1, n2, n3, n4, n5, n6, n7, length @ ..] = *head else {
             return None;
         };
         let number = u64::from_le_bytes([n0, n1, n2, n3, n4, n5, n6, n7]);
         let (changes, rest) = rest.split_at_checked(u32::from_le_bytes(length) as usize)?;
-        Some((Self { shard, ends_unit: ends_unit == 1, number, changes }, rest))
+        Some((Self { shard, ends_batch: ends_batch == 1, number, changes }, rest))
     }
 }
 
-/// The changes of a unit that arrives in several parts. They are kept in chunks, because growing one buffer would
-/// copy the whole unit.
+/// The changes of an atomic batch that arrives in several parts. They are kept in chunks, because growing one buffer would
+/// copy the whole atomic batch.
 #[derive(Debug, Default)]
-pub(crate) struct PartialUnit {
+pub(crate) struct PartialBatch {
     /// Each has whole changes only.
     chunks: Vec<Bytes>,
     rest: Vec<u8>,
     bytes: usize,
 }
 
-impl PartialUnit {
+impl PartialBatch {
     /// Length of all changes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -106,8 +106,8 @@ impl PartialUnit {
 }
 
 /// The parts of a payload. The last item is `None` if the payload is malformed.
-pub fn parts(payload: &[u8]) -> impl Iterator<Item = Option<BlockPart<'_>>> {
-    split_all(payload, BlockPart::split_first)
+pub fn parts(payload: &[u8]) -> impl Iterator<Item = Option<ChangesetPart<'_>>> {
+    split_all(payload, ChangesetPart::split_first)
 }
 
 /// Appends a change of a slot.
@@ -117,9 +117,9 @@ pub fn put_change(slot: Slot, records: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(records);
 }
 
-/// The changes of a unit, each with its slot and records. The last item is `None` if they are malformed.
-pub fn changes(unit: &[u8]) -> impl Iterator<Item = Option<(Slot, &[u8])>> {
-    split_all(unit, |rest| {
+/// The changes of an atomic batch, each with its slot and records. The last item is `None` if they are malformed.
+pub fn changes(batch: &[u8]) -> impl Iterator<Item = Option<(Slot, &[u8])>> {
+    split_all(batch, |rest| {
         let (head, rest) = rest.split_first_chunk::<CHANGE_HEAD_BYTES>()?;
         let [slot_low, slot_high, length @ ..] = *head;
         let slot = Slot::new(u16::from_le_bytes([slot_low, slot_high]))?;
@@ -153,29 +153,29 @@ fn split_all<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use super::{BlockPart, CHUNK_BYTES, PartialUnit, changes, parts, put_change};
+    use super::{CHUNK_BYTES, ChangesetPart, PartialBatch, changes, parts, put_change};
     use larder_base::slot::Slot;
 
     #[test]
     fn parts_and_changes_survive_a_round_trip() {
         let slots = [0, 7, 16_383].map(|number| Slot::new(number).expect("a slot"));
-        let mut unit = Vec::new();
+        let mut batch = Vec::new();
         for slot in &slots {
-            put_change(*slot, &slot.number().to_be_bytes(), &mut unit);
+            put_change(*slot, &slot.number().to_be_bytes(), &mut batch);
         }
-        let (first, second) = unit.split_at(5);
+        let (first, second) = batch.split_at(5);
         let sent = [
-            BlockPart { shard: 3, ends_unit: false, number: 1 << 40, changes: first },
-            BlockPart { shard: 3, ends_unit: true, number: 1 << 40, changes: second },
-            BlockPart { shard: 255, ends_unit: true, number: 0, changes: &[] },
+            ChangesetPart { shard: 3, ends_batch: false, number: 1 << 40, changes: first },
+            ChangesetPart { shard: 3, ends_batch: true, number: 1 << 40, changes: second },
+            ChangesetPart { shard: 255, ends_batch: true, number: 0, changes: &[] },
         ];
         let mut payload = Vec::new();
         for part in &sent {
             part.encode_into(&mut payload);
         }
-        let received: Option<Vec<BlockPart<'_>>> = parts(&payload).collect();
+        let received: Option<Vec<ChangesetPart<'_>>> = parts(&payload).collect();
         assert_eq!(received.as_deref(), Some(&sent[..]));
-        let found: Option<Vec<(Slot, &[u8])>> = changes(&unit).collect();
+        let found: Option<Vec<(Slot, &[u8])>> = changes(&batch).collect();
         let found = found.expect("valid changes");
         assert!(found.iter().all(|(slot, records)| slot.number().to_be_bytes() == *records));
         assert_eq!(found.len(), slots.len());
@@ -188,19 +188,19 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_is_kept_in_short_chunks_of_whole_changes() {
+    fn an_atomic_batch_is_kept_in_short_chunks_of_whole_changes() {
         let mut sent = Vec::new();
         for number in 0..2_000 {
             let slot = Slot::new(number).expect("a slot");
             put_change(slot, &vec![number as u8; usize::from(number)], &mut sent);
         }
         for part_bytes in [7, 1_000, CHUNK_BYTES + 1] {
-            let mut unit = PartialUnit::default();
+            let mut batch = PartialBatch::default();
             for part in sent.chunks(part_bytes) {
-                unit.push(part);
+                batch.push(part);
             }
-            assert_eq!(unit.bytes(), sent.len());
-            let chunks = unit.into_chunks();
+            assert_eq!(batch.bytes(), sent.len());
+            let chunks = batch.into_chunks();
             assert!(chunks.concat() == sent);
             for chunk in chunks {
                 assert!(chunk.len() < 2 * CHUNK_BYTES && changes(&chunk).all(|change| change.is_some()));

@@ -1,4 +1,4 @@
-//! Checks a reply against the shape that the command table declares.
+//! Checks a reply against the reply schema that the command table declares.
 //!
 //! This is the only module here that reads the crate under test.
 
@@ -6,7 +6,7 @@ use larder::command::families;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::Proto;
 
-/// Panics if `raw`, the reply to `command`, does not have the declared shape. Errors, `QUEUED` and replies to
+/// Panics if `raw`, the reply to `command`, does not have the declared schema. Errors, `QUEUED` and replies to
 /// unknown commands always pass.
 #[track_caller]
 pub fn hold<A: AsRef<[u8]>>(command: &[A], raw: &[u8], resp3: bool) {
@@ -18,10 +18,10 @@ pub fn hold<A: AsRef<[u8]>>(command: &[A], raw: &[u8], resp3: bool) {
         return;
     };
     let proto = if resp3 { Proto::Resp3 } else { Proto::Resp2 };
-    let Some(shape) = entry.spec.reply else {
+    let Some(schema) = entry.spec.reply else {
         panic!("{} answers, but the command table declares no reply", entry.full_name);
     };
-    if let Err(why) = shape.check(raw, proto) {
+    if let Err(why) = schema.check(raw, proto) {
         panic!("{}: the reply differs from the command table: {why}", entry.full_name);
     }
 }

@@ -1,8 +1,8 @@
-//! The payload of a compressed entry, and the frames of one database in one shard.
+//! The payload of a compressed entry, and the compressed values of one database in one shard.
 //!
 //! ```text
-//! 0–2  little-endian: length of the string (17 bits) · number of the dictionary (3 bits) · whether the frame is an object (1 bit)
-//! 3–   the content of the frame's block, or the number of the object that has it
+//! 0–2  little-endian: length of the string (17 bits) · number of the dictionary (3 bits) · is an object (1 bit)
+//! 3–   the content of the Zstandard block, or the number of the object that has it
 //! ```
 
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl Head {
     }
 }
 
-/// The number of the object that has the content of a payload's frame, if it is so long.
+/// The number of the object that has the content of a payload, if it is so long.
 #[inline]
 pub(crate) fn object_number(payload: &[u8]) -> Option<u32> {
     let (head, rest) = Head::decode(payload);
@@ -65,14 +65,14 @@ pub(crate) fn object_number(payload: &[u8]) -> Option<u32> {
 
 /// A compressed string in the store.
 #[derive(Clone, Copy, Debug)]
-pub struct Frame<'a> {
+pub struct CompressedValue<'a> {
     content: &'a [u8],
-    frames: &'a Frames,
+    compressed_values: &'a CompressedValues,
     plain_bytes: u32,
     dictionary: u8,
 }
 
-impl<'a> Frame<'a> {
+impl<'a> CompressedValue<'a> {
     /// The bytes that its dictionary expands.
     pub(crate) fn content(self) -> &'a [u8] {
         self.content
@@ -84,20 +84,20 @@ impl<'a> Frame<'a> {
         self.plain_bytes as usize
     }
 
-    /// Appends the string. If the frame is damaged, this appends nothing and returns false. The caller then treats the key
-    /// as missing, and maintenance evicts it.
+    /// Appends the string. If the compressed value is damaged, this appends nothing and returns false. The caller then
+    /// treats the key as missing, and maintenance evicts it.
     #[inline(never)]
     pub fn expand_into(self, out: &mut Vec<u8>) -> bool {
-        let dictionary = self.frames.dictionaries[usize::from(self.dictionary)].as_ref();
-        let dictionary = dictionary.expect("a database keeps the dictionary of each frame");
+        let dictionary = self.compressed_values.dictionaries[usize::from(self.dictionary)].as_ref();
+        let dictionary = dictionary.expect("a database keeps the dictionary of each value");
         let is_intact = dictionary.expand(self.content, self.plain_bytes(), out);
         if !is_intact {
-            self.frames.has_unreadable.store(true, Ordering::Relaxed);
+            self.compressed_values.has_unreadable.store(true, Ordering::Relaxed);
         }
         is_intact
     }
 
-    /// The part of the database's frames that this one is.
+    /// The share of this value in the database's totals.
     #[inline]
     pub(crate) fn share(self) -> Share {
         let totals = Totals {
@@ -109,7 +109,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Sums over frames.
+/// Sums over compressed values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) values: u64,
@@ -133,36 +133,41 @@ impl Totals {
     }
 }
 
-/// All that [`Frames`] counts of one frame.
+/// All that [`CompressedValues`] counts of one compressed value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Share {
     pub(crate) dictionary: u8,
     pub(crate) totals: Totals,
 }
 
-/// The frames of one database in one shard. It holds each dictionary as long as one of them needs it.
+/// The compressed values of one database in one shard. It holds each dictionary as long as one of them needs it.
 #[derive(Debug, Default)]
-pub(crate) struct Frames {
+pub(crate) struct CompressedValues {
     dictionaries: [Option<Arc<Dictionary>>; DICTIONARIES_MAX],
     counts: [usize; DICTIONARIES_MAX],
     pub(super) totals: Totals,
-    /// A reader has found a damaged frame. Readers may share the lock, so they cannot remove it.
+    /// A reader has found a damaged compressed value. Readers may share the lock, so they cannot remove it.
     pub(super) has_unreadable: AtomicBool,
 }
 
-impl Frames {
-    /// The frame of a compressed entry's payload.
+impl CompressedValues {
+    /// The value in a compressed entry's payload.
     #[inline]
-    pub(crate) fn get<'a>(&'a self, payload: &'a [u8], objects: &'a ObjectTable) -> Frame<'a> {
+    pub(crate) fn get<'a>(&'a self, payload: &'a [u8], objects: &'a ObjectTable) -> CompressedValue<'a> {
         let (head, rest) = Head::decode(payload);
         let content = match object_number(payload).map(|number| &objects.existing(number).value) {
             Some(Value::Str(content)) => content,
             _ => rest,
         };
-        Frame { content, frames: self, plain_bytes: head.plain_bytes as u32, dictionary: head.dictionary }
+        CompressedValue {
+            content,
+            compressed_values: self,
+            plain_bytes: head.plain_bytes as u32,
+            dictionary: head.dictionary,
+        }
     }
 
-    /// The dictionary with this number, if a frame needs it.
+    /// The dictionary with this number, if a compressed value needs it.
     pub(crate) fn dictionary(&self, number: u8) -> Option<&Arc<Dictionary>> {
         self.dictionaries[usize::from(number)].as_ref()
     }
@@ -172,7 +177,7 @@ impl Frames {
         self.totals.plain_bytes.saturating_sub(self.totals.stored_bytes) as usize
     }
 
-    /// Counts a new frame.
+    /// Counts a new compressed value.
     #[inline]
     pub(crate) fn add(&mut self, dictionary: &Arc<Dictionary>, totals: Totals) -> Share {
         let number = usize::from(dictionary.number);
@@ -183,7 +188,7 @@ impl Frames {
         Share { dictionary: dictionary.number, totals }
     }
 
-    /// Counts a removed frame.
+    /// Counts a removed compressed value.
     #[inline]
     pub(crate) fn remove(&mut self, share: Share) {
         let number = usize::from(share.dictionary);
@@ -196,12 +201,12 @@ impl Frames {
 
     /// Recounts everything; for tests.
     #[cfg(test)]
-    pub(crate) fn validate<'a>(&self, frames: impl Iterator<Item = Frame<'a>>) {
+    pub(crate) fn validate<'a>(&self, compressed_values: impl Iterator<Item = CompressedValue<'a>>) {
         let mut counts = [0; DICTIONARIES_MAX];
         let mut totals = Totals::default();
-        for frame in frames {
-            counts[usize::from(frame.dictionary)] += 1;
-            totals.add(frame.share().totals);
+        for compressed in compressed_values {
+            counts[usize::from(compressed.dictionary)] += 1;
+            totals.add(compressed.share().totals);
         }
         assert_eq!((counts, totals), (self.counts, self.totals));
         assert_eq!(counts.map(|count| count > 0), self.dictionaries.each_ref().map(Option::is_some));

@@ -4,11 +4,11 @@
 //! slots that this node replicates, and ended copies leave no data behind.
 
 use larder::base::slot::slot_of;
-use larder::peer::replication::blocks::{changes, parts, put_change};
+use larder::peer::replication::changesets::{changes, parts, put_change};
 use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
-use larder::store::transfer::import::SlotImport;
+use larder::store::transfer::incoming::IncomingSlots;
 use std::sync::OnceLock;
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -20,21 +20,21 @@ pub fn run(input: &[u8]) {
     let keyspace = KEYSPACE
         .get_or_init(|| Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS));
     let slots = [slot_of(b""), slot_of(b"a")];
-    let mut import = SlotImport::begin(keyspace, &slots);
-    let mut unit = Vec::new();
+    let mut incoming = IncomingSlots::begin(keyspace, &slots);
+    let mut batch = Vec::new();
     let mut again = Vec::new();
     for part in parts(input) {
         let Some(part) = part else { break };
         part.encode_into(&mut again);
-        unit.extend_from_slice(part.changes);
-        if part.ends_unit {
-            apply(&mut import, keyspace, &unit);
-            unit.clear();
+        batch.extend_from_slice(part.changes);
+        if part.ends_batch {
+            apply(&mut incoming, keyspace, &batch);
+            batch.clear();
         }
     }
     assert!(input.starts_with(&again));
     // Random input rarely has valid parts.
-    apply(&mut import, keyspace, input);
+    apply(&mut incoming, keyspace, input);
     assert_eq!(keyspace.entries(0), 0, "copies are hidden");
     for slot in slots {
         while !keyspace.purge_slot(slot, usize::MAX) {}
@@ -43,17 +43,17 @@ pub fn run(input: &[u8]) {
     assert_eq!(keyspace.entries(0), 0);
 }
 
-fn apply(import: &mut SlotImport, keyspace: &Keyspace, unit: &[u8]) {
+fn apply(incoming: &mut IncomingSlots, keyspace: &Keyspace, batch: &[u8]) {
     let mut again = Vec::new();
-    for change in changes(unit) {
+    for change in changes(batch) {
         let Some((slot, mut records)) = change else { break };
         put_change(slot, records, &mut again);
         while !records.is_empty() {
-            match import.apply(keyspace, records, NOW_MS) {
+            match incoming.apply(keyspace, records, NOW_MS) {
                 Ok(done) => records = &records[done..],
                 Err(_) => break,
             }
         }
     }
-    assert!(unit.starts_with(&again));
+    assert!(batch.starts_with(&again));
 }

@@ -1,14 +1,15 @@
-//! Applies the units of a primary, on several threads if they are long.
+//! Applies the atomic batches of a primary, on several threads if they are long.
 //!
-//! Only the units of one shard of the primary have an order, and no unit spans two of its shards. So the units are
-//! grouped by that shard, and the groups run side by side. The numbers of shards and threads may differ between nodes.
+//! Only the atomic batches of one shard of the primary have an order, and no batch spans two of its shards. So the
+//! batches are grouped by that shard, and the groups run side by side.
+//! The numbers of shards and threads may differ between nodes.
 
 use std::slice;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
-use crate::replication::blocks;
+use crate::replication::changesets;
 use crate::slots::claim::Claim;
 use crate::slots::ownership::SlotOwnership;
 use crate::task_yield::{FlashAllowance, run_blocking, wait_for_shards, wait_for_training, yield_to_others};
@@ -16,7 +17,7 @@ use crate::transport::threads::{NodeThreads, task_result};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_store::transfer::import::{ImportError, LostKey, RECORDS_PER_STEP, SlotImport};
+use larder_store::transfer::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
 
 /// Bytes of changes that are worth a further thread: some 50 µs of work.
 const BYTES_PER_GROUP_MIN: usize = 4 * 1024;
@@ -24,38 +25,38 @@ const BYTES_PER_GROUP_MIN: usize = 4 * 1024;
 const STEPS_PER_TURN: usize = 8;
 
 /// Changes that are applied together.
-pub(super) struct Unit {
-    /// The shard of the primary, and the number of the unit's last block there.
+pub(super) struct AtomicBatch {
+    /// The shard of the primary, and the number of the atomic batch's last changeset there.
     pub shard: u8,
-    pub block: u64,
+    pub changeset: u64,
     /// Each has whole changes only.
     pub chunks: Vec<Bytes>,
-    /// The wall clocks of the primary and of this node at the last message of the unit.
+    /// The wall clocks of the primary and of this node at the last message of the atomic batch.
     pub sent_ms: u64,
     pub received_ms: u64,
 }
 
-/// The result of a group of units.
+/// The result of a group of atomic batches.
 #[derive(Default)]
 pub(super) struct Outcome {
-    /// The units that were applied, in order: shards and blocks.
+    /// The atomic batches that were applied, in order: shards and changesets.
     pub applied: Vec<(u8, u64)>,
     /// Keys that the primary must send as a whole.
     pub lost_keys: Vec<LostKey>,
-    /// Why the other units were not applied.
-    pub error: Option<UnitError>,
+    /// Why the other atomic batches were not applied.
+    pub error: Option<BatchError>,
 }
 
-/// Why a unit was not applied.
-pub(super) enum UnitError {
+/// Why an atomic batch was not applied.
+pub(super) enum BatchError {
     Undecodable,
     /// This node has no complete copy of some of these slots, or may not change it now.
     Unclaimed(Box<SlotSet>),
-    /// The copies of the unit's slots have ended.
-    Import(ImportError),
+    /// The copies of the atomic batch's slots have ended.
+    Apply(ApplyError),
 }
 
-/// Applies the units of one primary.
+/// Applies the atomic batches of one primary.
 #[derive(Clone)]
 pub(super) struct Applier {
     pub hub: Arc<Hub>,
@@ -65,13 +66,13 @@ pub(super) struct Applier {
 }
 
 impl Applier {
-    /// Applies units, and returns the outcome of each group when all have ended.
-    pub(crate) async fn apply(&self, threads: &NodeThreads, units: Vec<Unit>) -> Vec<Outcome> {
-        let bytes: usize = units.iter().flat_map(|unit| &unit.chunks).map(Bytes::len).sum();
+    /// Applies atomic batches, and returns the outcome of each group when all have ended.
+    pub(crate) async fn apply(&self, threads: &NodeThreads, batches: Vec<AtomicBatch>) -> Vec<Outcome> {
+        let bytes: usize = batches.iter().flat_map(|batch| &batch.chunks).map(Bytes::len).sum();
         let count = (bytes / BYTES_PER_GROUP_MIN).clamp(1, threads.count());
-        let mut groups: Vec<Vec<Unit>> = (0..count).map(|_| Vec::new()).collect();
-        for unit in units {
-            groups[usize::from(unit.shard) % count].push(unit);
+        let mut groups: Vec<Vec<AtomicBatch>> = (0..count).map(|_| Vec::new()).collect();
+        for batch in batches {
+            groups[usize::from(batch.shard) % count].push(batch);
         }
         let mut outcomes = Vec::new();
         let mut tasks = Vec::new();
@@ -90,25 +91,29 @@ impl Applier {
         outcomes
     }
 
-    async fn apply_group(self, units: Vec<Unit>) -> Outcome {
+    async fn apply_group(self, batches: Vec<AtomicBatch>) -> Outcome {
         let mut outcome = Outcome::default();
-        outcome.error = self.apply_in_order(units, &mut outcome).await.err();
+        outcome.error = self.apply_in_order(batches, &mut outcome).await.err();
         outcome
     }
 
-    /// Applies units until one fails. Applies none if one has changes of foreign slots.
-    async fn apply_in_order(&self, units: Vec<Unit>, outcome: &mut Outcome) -> Result<(), UnitError> {
-        let all = slots_of(&units)?;
-        // The claim keeps this node from taking the slots over in the middle of a unit.
+    /// Applies atomic batches until one fails. Applies none if one has changes of foreign slots.
+    async fn apply_in_order(
+        &self,
+        batches: Vec<AtomicBatch>,
+        outcome: &mut Outcome,
+    ) -> Result<(), BatchError> {
+        let all = slots_of(&batches)?;
+        // The claim keeps this node from taking the slots over in the middle of an atomic batch.
         let claim = self.ownership.claim(self.primary, &all, |copies| all.is_subset(&copies.complete));
-        let claim = claim.ok_or_else(|| UnitError::Unclaimed(Box::new(all)))?;
+        let claim = claim.ok_or_else(|| BatchError::Unclaimed(Box::new(all)))?;
         let mut pace = Pace::default();
-        for unit in units {
-            let slots = slots_of(slice::from_ref(&unit))?;
-            let position = (unit.shard, unit.block);
-            let lost_keys = self.apply_unit(&claim, unit, &slots, &mut pace).await;
-            // A part of the unit may be applied, so these copies must never be served.
-            if matches!(lost_keys, Err(UnitError::Import(_))) {
+        for batch in batches {
+            let slots = slots_of(slice::from_ref(&batch))?;
+            let position = (batch.shard, batch.changeset);
+            let lost_keys = self.apply_batch(&claim, batch, &slots, &mut pace).await;
+            // A part of the atomic batch may be applied, so these copies must never be served.
+            if matches!(lost_keys, Err(BatchError::Apply(_))) {
                 self.ownership.discard_copies(&slots);
             }
             outcome.lost_keys.extend(lost_keys?);
@@ -117,51 +122,51 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies a unit with changes of these slots, and returns its lost keys. Each chunk is freed once it is applied.
-    async fn apply_unit(
+    /// Applies an atomic batch with changes of these slots, and returns its lost keys. Each chunk is freed once it is applied.
+    async fn apply_batch(
         &self,
         claim: &Claim,
-        unit: Unit,
+        batch: AtomicBatch,
         slots: &SlotSet,
         pace: &mut Pace,
-    ) -> Result<Vec<LostKey>, UnitError> {
+    ) -> Result<Vec<LostKey>, BatchError> {
         let keyspace = &self.hub.keyspace;
-        let mut import = SlotImport::of_hidden(slots.iter());
-        import.set_clock_offset(unit.sent_ms, unit.received_ms);
+        let mut incoming = IncomingSlots::of_hidden(slots.iter());
+        incoming.set_clock_offset(batch.sent_ms, batch.received_ms);
         let shards = keyspace.shard_map().shards_of(slots.iter());
         self.wait_for_room().await;
         wait_for_shards(keyspace, shards).await;
-        let is_split = unit.chunks.len() > 1;
+        let is_split = batch.chunks.len() > 1;
         let mut in_steps = None;
-        for chunk in unit.chunks {
+        for chunk in batch.chunks {
             let mut records = Vec::with_capacity(chunk.len());
             let mut changes = 0;
-            for (_, change) in blocks::changes(&chunk).flatten() {
+            for (_, change) in changesets::changes(&chunk).flatten() {
                 records.extend_from_slice(change);
                 changes += 1;
             }
             let is_short = !is_split && changes <= RECORDS_PER_STEP;
             let now_ms = self.hub.clock.wall_ms();
-            if is_short && import.apply_at_once(keyspace, &records, now_ms).map_err(UnitError::Import)? {
+            if is_short && incoming.apply_at_once(keyspace, &records, now_ms).map_err(BatchError::Apply)? {
                 pace.step().await;
                 break;
             }
             if in_steps.is_none() {
-                // Clients that read from this replica must not see a part of the unit.
-                let begun = claim.begin_unit(slots);
-                in_steps = Some(begun.ok_or_else(|| UnitError::Unclaimed(Box::new(slots.clone())))?);
+                // Clients that read from this replica must not see a part of the atomic batch.
+                let begun = claim.begin_batch(slots);
+                in_steps = Some(begun.ok_or_else(|| BatchError::Unclaimed(Box::new(slots.clone())))?);
             }
             let mut records = Bytes::from(records);
             while !records.is_empty() {
                 self.wait_for_room().await;
-                let done = self.apply_step(&mut import, &records).await.map_err(UnitError::Import)?;
+                let done = self.apply_step(&mut incoming, &records).await.map_err(BatchError::Apply)?;
                 records.advance(done.min(records.len()));
                 if pace.step().await {
                     wait_for_shards(keyspace, shards).await;
                 }
             }
         }
-        Ok(import.take_lost_keys())
+        Ok(incoming.take_lost_keys())
     }
 
     /// Waits while the next records would cost values that a training or the flash tier is about to save.
@@ -171,27 +176,27 @@ impl Applier {
     }
 
     /// Applies the first records, and returns their length. A long step runs on another thread.
-    async fn apply_step(&self, import: &mut SlotImport, records: &Bytes) -> Result<usize, ImportError> {
+    async fn apply_step(&self, incoming: &mut IncomingSlots, records: &Bytes) -> Result<usize, ApplyError> {
         let now_ms = self.hub.clock.wall_ms();
-        if !import.is_long_step(records) {
-            return import.apply(&self.hub.keyspace, records, now_ms);
+        if !incoming.is_long_step(records) {
+            return incoming.apply(&self.hub.keyspace, records, now_ms);
         }
         let hub = Arc::clone(&self.hub);
-        let mut moved = std::mem::take(import);
+        let mut moved = std::mem::take(incoming);
         let records = records.clone();
         let (result, returned) =
             run_blocking(move || (moved.apply(&hub.keyspace, &records, now_ms), moved)).await;
-        *import = returned;
+        *incoming = returned;
         result
     }
 }
 
-/// The slots that units change.
-fn slots_of(units: &[Unit]) -> Result<SlotSet, UnitError> {
+/// The slots that atomic batches change.
+fn slots_of(batches: &[AtomicBatch]) -> Result<SlotSet, BatchError> {
     let mut slots = SlotSet::default();
-    for chunk in units.iter().flat_map(|unit| &unit.chunks) {
-        for change in blocks::changes(chunk) {
-            slots.insert(change.ok_or(UnitError::Undecodable)?.0);
+    for chunk in batches.iter().flat_map(|batch| &batch.chunks) {
+        for change in changesets::changes(chunk) {
+            slots.insert(change.ok_or(BatchError::Undecodable)?.0);
         }
     }
     Ok(slots)

@@ -1,12 +1,12 @@
 //! Slot migration, target side: applies the source's records ([`crate::transfer::record`]) to slots that
 //! stay hidden until this node owns them. Later records win.
 //!
-//! Records are applied in the source's order, and never change a slot outside this import, whatever they contain.
+//! Records are applied in the source's order, and never change a slot outside the incoming ones, whatever they contain.
 //! Eviction runs before the shard is locked, as for a client's write. One call applies at most
 //! [`RECORDS_PER_STEP`] records under one hold of one shard's lock. One split entry and one large collection at a
 //! time are assembled outside all locks. Other entries may arrive between the parts of a collection.
 //!
-//! Records name their keys, but not their database. The caller knows it from the slots of the copy or of the unit.
+//! Records name their keys, but not their database. The caller knows it from the slots of the copy or of the atomic batch.
 
 use std::fmt;
 
@@ -40,42 +40,42 @@ const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 /// Why a record was not applied. Earlier records remain applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ImportError {
+pub enum ApplyError {
     /// The bytes are no valid record.
     Malformed(RecordError),
     /// A part does not continue the present entry, is longer than the rest of it, or completes a key of another
     /// slot.
     OutOfSequence,
-    /// A record concerns a slot that is not being imported.
+    /// A record concerns a slot that is not incoming.
     UnexpectedSlot(Slot),
     /// Memory is full, and no entry may be evicted.
     OutOfMemory,
 }
 
-impl fmt::Display for ImportError {
+impl fmt::Display for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed(_) => f.write_str("malformed record: check that both nodes run the same version"),
             Self::OutOfSequence => f.write_str("the parts of a large value are out of sequence"),
-            Self::UnexpectedSlot(slot) => write!(f, "slot {} is not being imported", slot.number()),
+            Self::UnexpectedSlot(slot) => write!(f, "slot {} is not incoming", slot.number()),
             Self::OutOfMemory => f.write_str("out of memory: raise maxmemory or choose an eviction policy"),
         }
     }
 }
 
-impl From<RecordError> for ImportError {
+impl From<RecordError> for ApplyError {
     fn from(malformed: RecordError) -> Self {
         Self::Malformed(malformed)
     }
 }
 
-impl From<OutOfMemory> for ImportError {
+impl From<OutOfMemory> for ApplyError {
     fn from(_: OutOfMemory) -> Self {
         Self::OutOfMemory
     }
 }
 
-impl From<ArenaFull> for ImportError {
+impl From<ArenaFull> for ApplyError {
     fn from(_: ArenaFull) -> Self {
         Self::OutOfMemory
     }
@@ -97,7 +97,7 @@ impl From<&Key<'_>> for LostKey {
 
 /// The receiving side of a copy or of a stream of changes.
 #[derive(Debug, Default)]
-pub struct SlotImport {
+pub struct IncomingSlots {
     /// Ascending.
     slots: Vec<Slot>,
     /// The database of the slots.
@@ -167,15 +167,15 @@ impl PartialEntry {
 }
 
 /// An entry that has arrived. A collection is decoded before the lock is taken.
-struct ImportedEntry<'a> {
+struct IncomingEntry<'a> {
     meta: EntryMeta,
     attributes: Attributes<'a>,
     value: NewValue<'a>,
 }
 
 /// A change of one key that takes a short time. Its times are those of this node's clock.
-enum ImportedChange<'a> {
-    Entry(ImportedEntry<'a>),
+enum IncomingChange<'a> {
+    Entry(IncomingEntry<'a>),
     /// The source has spilled the string with this fingerprint.
     Spill {
         meta: EntryMeta,
@@ -192,14 +192,14 @@ enum ImportedChange<'a> {
 
 /// Short changes of one shard.
 struct Batch<'a> {
-    changes: Vec<(Key<'a>, ImportedChange<'a>)>,
+    changes: Vec<(Key<'a>, IncomingChange<'a>)>,
     /// Length of their records.
     encoded_bytes: usize,
     /// Approximate memory that they need.
     wanted_bytes: usize,
 }
 
-impl SlotImport {
+impl IncomingSlots {
     /// Hides slots of one database and accepts their records. They keep their keys until a record replaces or removes
     /// them.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
@@ -243,13 +243,13 @@ impl SlotImport {
     }
 
     /// Applies all these records under one hold of a lock. Returns false, and applies none, if they need several calls of
-    /// [`SlotImport::apply`].
+    /// [`IncomingSlots::apply`].
     pub fn apply_at_once(
         &mut self,
         keyspace: &Keyspace,
         records: &[u8],
         now_ms: u64,
-    ) -> Result<bool, ImportError> {
+    ) -> Result<bool, ApplyError> {
         if records.len() >= BYTES_PER_STEP || self.is_long_step(records) {
             return Ok(false);
         }
@@ -260,7 +260,7 @@ impl SlotImport {
         self.apply_batch(keyspace, batch, now_ms).map(|_| true)
     }
 
-    /// Whether the next call of [`SlotImport::apply`] may take long: it decodes a large collection, or may reallocate a
+    /// Whether the next call of [`IncomingSlots::apply`] may take long: it decodes a large collection, or may reallocate a
     /// long string.
     pub fn is_long_step(&self, records: &[u8]) -> bool {
         match &self.partial_entry {
@@ -271,7 +271,7 @@ impl SlotImport {
 
     /// Applies records from the start of `records` and returns their length. Call it again with the rest. A length
     /// of 0 means that the first record needs another call.
-    pub fn apply(&mut self, keyspace: &Keyspace, records: &[u8], now_ms: u64) -> Result<usize, ImportError> {
+    pub fn apply(&mut self, keyspace: &Keyspace, records: &[u8], now_ms: u64) -> Result<usize, ApplyError> {
         let (record, length) = Record::decode(records)?;
         // The parts of an entry are consecutive, so any other record ends an unfinished one.
         let unfinished = self.partial_entry.take();
@@ -300,7 +300,7 @@ impl SlotImport {
             }
             Record::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part } => {
                 self.check_hidden(keyspace, slot)?;
-                keyspace.evict_for_import(
+                keyspace.evict_for_incoming(
                     keyspace.shard_map().shard_of(slot),
                     key_bytes.saturating_add(value_bytes),
                 )?;
@@ -310,21 +310,21 @@ impl SlotImport {
                 Ok(length)
             }
             Record::Part { part } => {
-                self.append_part(keyspace, unfinished.ok_or(ImportError::OutOfSequence)?, part, now_ms)?;
+                self.append_part(keyspace, unfinished.ok_or(ApplyError::OutOfSequence)?, part, now_ms)?;
                 Ok(length)
             }
         }
     }
 
-    fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ImportError> {
+    fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ApplyError> {
         let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
         let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.observers.is_hidden(local));
-        if hidden { self.check_importing(slot) } else { Err(ImportError::UnexpectedSlot(slot)) }
+        if hidden { self.check_incoming(slot) } else { Err(ApplyError::UnexpectedSlot(slot)) }
     }
 
-    fn check_importing(&self, slot: Slot) -> Result<(), ImportError> {
-        self.slots.binary_search(&slot).map_err(|_| ImportError::UnexpectedSlot(slot))?;
+    fn check_incoming(&self, slot: Slot) -> Result<(), ApplyError> {
+        self.slots.binary_search(&slot).map_err(|_| ApplyError::UnexpectedSlot(slot))?;
         Ok(())
     }
 
@@ -335,9 +335,9 @@ impl SlotImport {
         mut entry: PartialEntry,
         part: &[u8],
         now_ms: u64,
-    ) -> Result<(), ImportError> {
+    ) -> Result<(), ApplyError> {
         if !entry.append(part) {
-            return Err(ImportError::OutOfSequence);
+            return Err(ApplyError::OutOfSequence);
         }
         if !entry.is_complete() {
             self.partial_entry = Some(entry);
@@ -346,17 +346,17 @@ impl SlotImport {
         let PartialEntry { meta, attributes, slot, key, value, .. } = entry;
         let key = self.key(keyspace, &key);
         if key.slot != slot {
-            return Err(ImportError::OutOfSequence);
+            return Err(ApplyError::OutOfSequence);
         }
         if !meta.body.is_whole() {
             return self.append_elements(keyspace, &key, meta, &value, now_ms);
         }
         self.discard_parts(&key);
-        keyspace.evict_for_import(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
+        keyspace.evict_for_incoming(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let value = decode_body(meta.body, value)?.with_clock_offset(self.clock_offset_ms);
         let entry =
-            ImportedEntry { meta, attributes: attributes.as_attributes(), value: NewValue::Decoded(value) };
+            IncomingEntry { meta, attributes: attributes.as_attributes(), value: NewValue::Decoded(value) };
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
         HiddenKey::new(shard.db(MIGRATION_DB), &key)?.put(Some(entry), now_ms)
@@ -371,21 +371,22 @@ impl SlotImport {
         meta: EntryMeta,
         part: &[u8],
         now_ms: u64,
-    ) -> Result<(), ImportError> {
-        self.check_importing(key.slot)?;
+    ) -> Result<(), ApplyError> {
+        self.check_incoming(key.slot)?;
         let BodyKind::PartOf { is_first, is_last } = meta.body else {
             return self.apply_delta(keyspace, key, meta, part, now_ms);
         };
         let earlier =
             self.partial_collection.take().filter(|partial| !is_first && *partial.key == *key.bytes);
         if earlier.is_none() && !is_first {
-            return Err(ImportError::OutOfSequence);
+            return Err(ApplyError::OutOfSequence);
         }
         let earlier = earlier.map(|partial| partial.value);
         let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
         let value = value.ok_or(RecordError::Unknown)?;
         // Memory of an incomplete collection is counted nowhere else.
-        keyspace.evict_for_import(key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
+        keyspace
+            .evict_for_incoming(key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
         if !is_last {
             self.partial_collection = Some(PartialCollection { key: key.bytes.into(), value });
             return Ok(());
@@ -415,20 +416,20 @@ impl SlotImport {
         meta: EntryMeta,
         changes: &[u8],
         now_ms: u64,
-    ) -> Result<(), ImportError> {
+    ) -> Result<(), ApplyError> {
         let room = changes.len() + ENTRY_OVERHEAD_BYTES;
         let changes = CollectionDelta::decode(changes).map_err(|_| RecordError::Unknown)?;
-        let apply = |import: &Self, value: &mut Value| {
-            changes.apply(value, import.clock_offset_ms).map_err(|_| RecordError::Unknown)
+        let apply = |incoming: &Self, value: &mut Value| {
+            changes.apply(value, incoming.clock_offset_ms).map_err(|_| RecordError::Unknown)
         };
         if let Some(mut partial) = self.partial_collection.take_if(|partial| *partial.key == *key.bytes) {
             if !apply(self, &mut partial.value)? {
-                return Err(ImportError::OutOfSequence);
+                return Err(ApplyError::OutOfSequence);
             }
             self.partial_collection = Some(partial);
             return Ok(());
         }
-        keyspace.evict_for_import(key.shard, room)?;
+        keyspace.evict_for_incoming(key.shard, room)?;
         let mut shard = keyspace.lock(key.shard);
         let taken = HiddenKey::new(shard.db(MIGRATION_DB), key)?.take_value();
         // The lock stays taken: clients may read the copy, and must not see the entry without its value.
@@ -440,14 +441,14 @@ impl SlotImport {
         if value.is_none() {
             self.lost_keys.push(key.into());
         }
-        let imported = value.and_then(|value| non_empty_collection(meta, value));
+        let incoming = value.and_then(|value| non_empty_collection(meta, value));
 
-        HiddenKey::new(shard.db(MIGRATION_DB), key)?.put(imported, now_ms)
+        HiddenKey::new(shard.db(MIGRATION_DB), key)?.put(incoming, now_ms)
     }
 
     /// Decodes short changes from the start of `records`, within the bounds and as long as they belong to one
     /// shard.
-    fn decode_batch<'a>(&mut self, keyspace: &Keyspace, records: &'a [u8]) -> Result<Batch<'a>, ImportError> {
+    fn decode_batch<'a>(&mut self, keyspace: &Keyspace, records: &'a [u8]) -> Result<Batch<'a>, ApplyError> {
         let mut run = Vec::with_capacity(RECORDS_PER_STEP);
         let mut done = 0;
         let mut wanted = 0;
@@ -466,15 +467,15 @@ impl SlotImport {
             if *shard.get_or_insert(key.shard) != key.shard {
                 break;
             }
-            self.check_importing(key.slot)?;
+            self.check_incoming(key.slot)?;
             match change {
-                ImportedChange::Entry(..) | ImportedChange::Absent => self.discard_parts(&key),
-                ImportedChange::Spill { string, .. } => {
+                IncomingChange::Entry(..) | IncomingChange::Absent => self.discard_parts(&key),
+                IncomingChange::Spill { string, .. } => {
                     self.discard_parts(&key);
                     keyspace.expect_stubs();
                     spilled += string.length as usize;
                 }
-                ImportedChange::Patch { .. } | ImportedChange::Expiry(_) => {}
+                IncomingChange::Patch { .. } | IncomingChange::Expiry(_) => {}
             }
             wanted += match record {
                 // A stub takes the place of its string.
@@ -497,28 +498,28 @@ impl SlotImport {
         keyspace: &Keyspace,
         batch: Batch<'_>,
         now_ms: u64,
-    ) -> Result<usize, ImportError> {
+    ) -> Result<usize, ApplyError> {
         let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else { return Ok(0) };
         // Removals and spills are the way out for a node that is over its limit, so they are never refused.
         if batch.wanted_bytes > 0 {
-            keyspace.evict_for_import(shard, batch.wanted_bytes)?;
+            keyspace.evict_for_incoming(shard, batch.wanted_bytes)?;
         }
         let mut guard = keyspace.lock(shard);
         let db = guard.db(MIGRATION_DB);
         for (key, change) in batch.changes {
             let target = HiddenKey::new(db, &key)?;
             let is_applied = match change {
-                ImportedChange::Entry(entry) => {
+                IncomingChange::Entry(entry) => {
                     self.entries += 1;
                     target.put(Some(entry), now_ms).map(|()| true)
                 }
-                ImportedChange::Spill { meta, attributes, string } => {
+                IncomingChange::Spill { meta, attributes, string } => {
                     let value = target.cold_copy(string, keyspace.has_room_for_records());
-                    target.put(Some(ImportedEntry { meta, attributes, value }), now_ms).map(|()| true)
+                    target.put(Some(IncomingEntry { meta, attributes, value }), now_ms).map(|()| true)
                 }
-                ImportedChange::Absent => target.put(None, now_ms).map(|()| true),
-                ImportedChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
-                ImportedChange::Expiry(expires_at_ms) => target.set_expiry(expires_at_ms, now_ms),
+                IncomingChange::Absent => target.put(None, now_ms).map(|()| true),
+                IncomingChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
+                IncomingChange::Expiry(expires_at_ms) => target.set_expiry(expires_at_ms, now_ms),
             }?;
             if !is_applied {
                 self.lost_keys.push(LostKey::from(&key));
@@ -531,12 +532,12 @@ impl SlotImport {
     fn decode_change<'a>(
         &self,
         record: Record<'a>,
-    ) -> Result<Option<(&'a [u8], ImportedChange<'a>)>, ImportError> {
+    ) -> Result<Option<(&'a [u8], IncomingChange<'a>)>, ApplyError> {
         Ok(Some(match record {
             Record::Entry { meta, attributes, key, value } if meta.body == BodyKind::Spilled => {
                 let string = Fingerprint::decode(value).filter(|_| key.len() <= INLINE_KEY_MAX);
                 let string = string.ok_or(RecordError::Unknown)?;
-                (key, ImportedChange::Spill { meta: self.localized(meta), attributes, string })
+                (key, IncomingChange::Spill { meta: self.localized(meta), attributes, string })
             }
             Record::Entry { meta, attributes, key, value } if meta.body.is_whole() => {
                 let value = match meta.body {
@@ -545,12 +546,12 @@ impl SlotImport {
                         decode_collection(body, value)?.with_clock_offset(self.clock_offset_ms),
                     ),
                 };
-                (key, ImportedChange::Entry(ImportedEntry { meta: self.localized(meta), attributes, value }))
+                (key, IncomingChange::Entry(IncomingEntry { meta: self.localized(meta), attributes, value }))
             }
-            Record::Absent { key } => (key, ImportedChange::Absent),
-            Record::Patch { key, offset, bytes } => (key, ImportedChange::Patch { offset, bytes }),
+            Record::Absent { key } => (key, IncomingChange::Absent),
+            Record::Patch { key, offset, bytes } => (key, IncomingChange::Patch { offset, bytes }),
             Record::Expiry { key, expires_at_ms } => {
-                (key, ImportedChange::Expiry(expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms))))
+                (key, IncomingChange::Expiry(expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms))))
             }
             _ => return Ok(None),
         }))
@@ -570,9 +571,9 @@ struct HiddenKey<'a> {
 
 impl<'a> HiddenKey<'a> {
     /// Fails unless the slot is hidden. The node may have become its owner since the record was decoded.
-    fn new(db: &'a mut Db, key: &'a Key<'a>) -> Result<Self, ImportError> {
+    fn new(db: &'a mut Db, key: &'a Key<'a>) -> Result<Self, ApplyError> {
         if !db.observers.is_hidden(key.hashed.slot) {
-            return Err(ImportError::UnexpectedSlot(key.slot));
+            return Err(ApplyError::UnexpectedSlot(key.slot));
         }
         Ok(Self { db, key })
     }
@@ -590,16 +591,16 @@ impl<'a> HiddenKey<'a> {
         NewValue::Cold(Box::new(ColdValue::of_copy(table, table.peek(self.key), string, may_keep)))
     }
 
-    /// Stores an imported value, or removes the key.
-    fn put(self, imported: Option<ImportedEntry<'_>>, now_ms: u64) -> Result<(), ImportError> {
+    /// Stores an incoming value, or removes the key.
+    fn put(self, incoming: Option<IncomingEntry<'_>>, now_ms: u64) -> Result<(), ApplyError> {
         let Self { db, key } = self;
         let found = db.peek(key);
-        let is_live = |ImportedEntry { meta, attributes, .. }: &ImportedEntry<'_>| {
+        let is_live = |IncomingEntry { meta, attributes, .. }: &IncomingEntry<'_>| {
             Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms) != Freshness::Expired
         };
         // The next change from a primary may prolong the TTL, so a replica removes expired keys late.
-        let live = imported.filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot));
-        let Some(ImportedEntry { meta, attributes, value }) = live else {
+        let live = incoming.filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot));
+        let Some(IncomingEntry { meta, attributes, value }) = live else {
             if let Some(found) = found {
                 db.remove(key.hashed, found);
             }
@@ -613,8 +614,8 @@ impl<'a> HiddenKey<'a> {
         Ok(())
     }
 
-    /// Writes bytes into an imported string. Returns false if the key is no string of at least `offset` bytes.
-    fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ImportError> {
+    /// Writes bytes into an incoming string. Returns false if the key is no string of at least `offset` bytes.
+    fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
         let Self { db, key } = self;
         let is_long_enough = |found: &Found| db.string(*found).is_some_and(|string| string.len() >= offset);
         let Some(found) = db.peek(key).filter(is_long_enough) else { return Ok(false) };
@@ -628,8 +629,8 @@ impl<'a> HiddenKey<'a> {
         Ok(true)
     }
 
-    /// Counts an access to an imported entry, and sets its expiration. Returns false if the key does not exist.
-    fn set_expiry(self, expires_at_ms: Option<u64>, now_ms: u64) -> Result<bool, ImportError> {
+    /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key does not exist.
+    fn set_expiry(self, expires_at_ms: Option<u64>, now_ms: u64) -> Result<bool, ApplyError> {
         let Self { db, key } = self;
         let Some(found) = db.peek(key) else { return Ok(false) };
         db.touch(found, now_ms);
@@ -645,24 +646,24 @@ fn is_long_patch(record: &Record<'_>) -> bool {
     matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
 }
 
-/// An imported collection; `None` if it is empty.
-fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<ImportedEntry<'a>> {
+/// An incoming collection; `None` if it is empty.
+fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<IncomingEntry<'a>> {
     let attributes = Attributes::default();
-    (!value.is_empty()).then_some(ImportedEntry { meta, attributes, value: NewValue::Decoded(value) })
+    (!value.is_empty()).then_some(IncomingEntry { meta, attributes, value: NewValue::Decoded(value) })
 }
 
 /// Decodes a body. A string takes over the buffer.
-fn decode_body(body: BodyKind, bytes: Vec<u8>) -> Result<Value, ImportError> {
+fn decode_body(body: BodyKind, bytes: Vec<u8>) -> Result<Value, ApplyError> {
     if body == BodyKind::String { Ok(Value::Str(bytes.into())) } else { decode_collection(body, &bytes) }
 }
 
 /// Decodes and verifies a value that is not a string.
-fn decode_collection(body: BodyKind, bytes: &[u8]) -> Result<Value, ImportError> {
+fn decode_collection(body: BodyKind, bytes: &[u8]) -> Result<Value, ApplyError> {
     let value = match body {
         BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
         BodyKind::String | BodyKind::Encoded => Value::decode(bytes),
         // Parts are assembled first, and a spill fits into one record.
         BodyKind::PartOf { .. } | BodyKind::DeltaOf | BodyKind::Spilled => None,
     };
-    value.ok_or(ImportError::Malformed(RecordError::Unknown))
+    value.ok_or(ApplyError::Malformed(RecordError::Unknown))
 }
