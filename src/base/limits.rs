@@ -249,12 +249,21 @@ pub const DEMOTION_NOTICE_MAX_MS: u64 = 2_000;
 const _: () = assert!(2 * DEMOTION_NOTICE_MAX_MS < DEMOTION_TIMEOUT_MS);
 /// Raft log entries after which a snapshot is saved and the log truncated.
 pub const RAFT_SNAPSHOT_ENTRIES: u64 = 64;
+/// Size of the Raft log at which that happens, too. Changes of settings wait until the log is shorter.
+pub const RAFT_SNAPSHOT_BYTES: usize = 256 * 1024;
+/// Largest Raft log entry.
+pub const RAFT_ENTRY_MAX_BYTES: usize = 768 * 1024;
+/// Size of the Raft log at which all changes wait. Settings cannot fill its last part.
+pub const RAFT_LOG_FULL_BYTES: usize = RAFT_SNAPSHOT_BYTES + RAFT_ENTRY_MAX_BYTES + 256 * 1024;
 /// Raft log entries in one message.
 pub const RAFT_LOG_BATCH: usize = 32;
+/// Size of the Raft log entries in one message. A larger entry is sent alone.
+pub const RAFT_LOG_BATCH_BYTES: usize = 64 * 1024;
 /// Raft log entries read from a file.
 pub const RAFT_LOG_MAX: usize = 65_536;
 /// Longest Raft message. The largest possible slot table is much shorter.
 pub const RAFT_MESSAGE_MAX_BYTES: usize = PEER_CONTROL_MAX_BYTES;
+const _: () = assert!(RAFT_ENTRY_MAX_BYTES < RAFT_MESSAGE_MAX_BYTES);
 /// Largest Raft state file that is read.
 pub const RAFT_STATE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Longest gossip message: chitchat's fit into a datagram.

@@ -41,7 +41,7 @@ impl Consensus {
             RaftRequest::PreVote(vote) => self.with_rng_seed(raft.pre_vote(vote)).await.map(RaftReply::Vote),
             RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(RaftReply::Vote),
             RaftRequest::Snapshot { vote, meta, table } => {
-                let snapshot = to_raft_snapshot(StoredSnapshot { meta, table: *table });
+                let snapshot = to_raft_snapshot(StoredSnapshot { meta, table });
                 let installed = self.with_rng_seed(raft.install_full_snapshot(vote, snapshot)).await;
                 return self.note_leader_message(
                     is_leaders,

@@ -12,9 +12,11 @@
 //! - The state file contains each vote, log entry and snapshot before any other node learns of it.
 //! - A leader confirms its leadership with a quorum after each request ([`Consensus::confirm`]), never by a
 //!   clock.
+//! - The log is bounded in bytes, and is never encoded as a whole on the thread of the runtime.
 //! - Messages of one generation never reach the log of another (see [`Consensus::recover`]).
 #![warn(unreachable_pub)]
 
+mod compaction;
 mod error;
 mod handler;
 mod network;
@@ -35,14 +37,15 @@ use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError,
 use openraft::{Config, ReadPolicy, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
 
-use larder_base::limits::{RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
+use larder_base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::rng::Rng;
 use larder_cluster::generation::Generation;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::witnesses::LogEnd;
-use larder_cluster::slot_table::{ChangeResult, SlotTable, TableChange};
+use larder_cluster::slot_table::{ChangeError, ChangeResult, SlotTable, TableChange};
 
+use crate::state_file::encoded_bytes;
 use crate::state_machine::TableStateMachine;
 use network::PeerClientFactory;
 use types::{Proposal, Raft, RaftRuntime};
@@ -102,6 +105,8 @@ impl Timing {
             replication_lag_threshold: 4 * RAFT_SNAPSHOT_ENTRIES,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(RAFT_SNAPSHOT_ENTRIES),
             max_in_snapshot_log_to_keep: RAFT_SNAPSHOT_ENTRIES / 4,
+            // The task that watches the metrics sends the heartbeats.
+            enable_tick: false,
             enable_pre_vote: Some(true),
             // A restarted leader does not know the leases that it granted. It must win an election and wait.
             enable_leader_restore: Some(false),
@@ -123,7 +128,7 @@ pub enum ProposeError {
     },
     /// The leader changed or this voter stopped. The change may still be committed.
     Lost,
-    /// No quorum responded in time. The change may still be committed.
+    /// No quorum responded in time, or the log stayed full. The change may still be committed.
     Timeout,
 }
 
@@ -155,6 +160,8 @@ struct Shared {
     replace_lock: tokio::sync::Mutex<()>,
     /// Held while voters are replaced.
     reconfigure_lock: tokio::sync::Mutex<()>,
+    /// Held while a change of settings is proposed, so that the next one finds it in the log.
+    settings_lock: tokio::sync::Mutex<()>,
     /// Nodes that recently failed to catch up with the log.
     unreachable: Arc<Mutex<BTreeSet<NodeId>>>,
     table: watch::Sender<Arc<SlotTable>>,
@@ -207,6 +214,7 @@ impl Consensus {
                 core,
                 replace_lock: tokio::sync::Mutex::new(()),
                 reconfigure_lock: tokio::sync::Mutex::new(()),
+                settings_lock: tokio::sync::Mutex::new(()),
                 unreachable: Arc::default(),
                 table,
                 status,
@@ -282,18 +290,31 @@ impl Consensus {
     /// See [`ProposeError`]. A change with an unknown outcome may be proposed again.
     pub fn propose(&self, change: TableChange) -> BoxFuture<'_, Result<ChangeResult, ProposeError>> {
         Box::pin(async move {
-            let raft = self.raft();
-            let change = self.shared.table.borrow().keeping_stopped_copies(change);
-            let write = self.with_rng_seed(raft.client_write(Proposal(change)));
-            match tokio::time::timeout(self.shared.timing.node_timeout(), write).await {
-                Err(_) => Err(ProposeError::Timeout),
-                Ok(Ok(response)) => response.data.0.ok_or(ProposeError::Lost),
-                Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-                    Err(ProposeError::NotLeader { leader: self.unless_self(forward.leader_id) })
-                }
-                Ok(Err(_)) => Err(ProposeError::Lost),
-            }
+            let commit = tokio::time::timeout(self.shared.timing.node_timeout(), self.commit(change));
+            commit.await.unwrap_or(Err(ProposeError::Timeout))
         })
+    }
+
+    async fn commit(&self, change: TableChange) -> Result<ChangeResult, ProposeError> {
+        let _proposing = match change {
+            TableChange::SetSettings(_) if encoded_bytes(&change) > RAFT_ENTRY_MAX_BYTES => {
+                return Ok(Err(ChangeError::SettingsTooLarge));
+            }
+            TableChange::SetSettings(_) => Some(self.shared.settings_lock.lock().await),
+            _ => None,
+        };
+        if !self.wait_for_room(&change).await {
+            return Err(ProposeError::Timeout);
+        }
+        let raft = self.raft();
+        let change = self.shared.table.borrow().keeping_stopped_copies(change);
+        match self.with_rng_seed(raft.client_write(Proposal(change))).await {
+            Ok(response) => response.data.0.ok_or(ProposeError::Lost),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+                Err(ProposeError::NotLeader { leader: self.unless_self(forward.leader_id) })
+            }
+            Err(_) => Err(ProposeError::Lost),
+        }
     }
 
     /// Confirms with a quorum, after this call, that this node leads (rule R2). All entries committed before

@@ -28,6 +28,9 @@ use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::state_file::{TERM_AND_INDEX_MAX, is_in_range, is_valid_entry};
 use crate::state_machine::RaftSnapshot;
 
+/// Speed at which a long message still arrives before its timeout.
+const SLOW_LINK_BYTES_PER_MS: usize = 1024;
+
 /// Future of the response to a Raft message, see [`RaftTransport::call`].
 pub type TransportFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>>;
 
@@ -57,7 +60,7 @@ pub enum RaftRequest {
     Append(AppendEntriesRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     Vote(VoteRequest<TypeConfig>),
-    Snapshot { vote: Vote, meta: SnapshotMeta, table: Box<SlotTable> },
+    Snapshot { vote: Vote, meta: SnapshotMeta, table: Arc<SlotTable> },
     Transfer(TransferLeaderRequest<TypeConfig>),
 }
 
@@ -201,9 +204,11 @@ impl PeerClient {
         request: RaftRequest,
         option: &RPCOption,
     ) -> Result<RaftReply, NetworkError> {
-        let timeout = option.soft_ttl();
         let message = RaftMessage { generation: self.generation, from: self.from, to: self.to, request };
         let body = postcard::to_allocvec(&message).map_err(|error| unreachable_error(&error.to_string()))?;
+        // An entry that never arrives in time would keep all later ones from being committed.
+        let timeout =
+            option.soft_ttl().max(Duration::from_millis((body.len() / SLOW_LINK_BYTES_PER_MS) as u64));
         let reply = tokio::time::timeout(timeout, self.transport.call(self.to, body, timeout)).await;
         let Ok(reply) = reply else {
             return Err(Timeout { action: kind, id: self.from, target: self.to, timeout }.into());
@@ -227,7 +232,7 @@ fn unexpected_reply() -> NetworkError {
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
-    type SnapshotData = Box<SlotTable>;
+    type SnapshotData = Arc<SlotTable>;
 
     async fn append_entries(
         &mut self,

@@ -198,7 +198,7 @@ impl Consensus {
     }
 
     /// Waits for at most a node timeout until the metrics satisfy `is_so`.
-    async fn wait_for_metrics(&self, is_so: impl Fn(&Metrics) -> bool) -> bool {
+    pub(super) async fn wait_for_metrics(&self, is_so: impl Fn(&Metrics) -> bool) -> bool {
         let mut metrics = self.raft().metrics();
         let wait = async {
             while !is_so(&metrics.borrow_watched()) {

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use openraft::EntryPayload;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
@@ -84,10 +85,37 @@ pub enum InvalidState {
 pub struct StoredSnapshot {
     /// The log entry, and the voters at that time.
     pub meta: SnapshotMeta,
-    pub table: SlotTable,
+    pub table: Arc<SlotTable>,
 }
 
-/// Persistent state of a node. The entries of `log` are contiguous and start after `purged`.
+/// A log entry with its encoded size. Clones share the entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(from = "Arc<Entry>", into = "Arc<Entry>")]
+pub struct StoredEntry {
+    pub(crate) entry: Arc<Entry>,
+    pub(crate) bytes: usize,
+}
+
+impl From<Arc<Entry>> for StoredEntry {
+    fn from(entry: Arc<Entry>) -> Self {
+        Self { bytes: encoded_bytes(&entry), entry }
+    }
+}
+
+impl From<StoredEntry> for Arc<Entry> {
+    fn from(stored: StoredEntry) -> Self {
+        stored.entry
+    }
+}
+
+/// Size of a value in the file and in a message.
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
+    // Counting cannot fail.
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or_default()
+}
+
+/// Persistent state of a node. The entries of `log` are contiguous and start after `purged`. Clones share the
+/// entries and the slot table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StoredState {
     /// The format level of the file, which is in its head.
@@ -103,7 +131,7 @@ pub struct StoredState {
     pub committed: Option<LogId>,
     /// The last entry removed from the log, because the snapshot covers it.
     pub purged: Option<LogId>,
-    pub log: Vec<Entry>,
+    pub log: Vec<StoredEntry>,
     pub snapshot: Option<StoredSnapshot>,
 }
 
@@ -113,9 +141,15 @@ impl StoredState {
         self.purged.as_ref().map_or(0, |purged| purged.index.saturating_add(1))
     }
 
+    /// The entries of `log` from this index on.
+    pub(crate) fn entries_from(&self, index: u64) -> &[StoredEntry] {
+        let skipped = usize::try_from(index.saturating_sub(self.first_index())).unwrap_or(usize::MAX);
+        self.log.get(skipped..).unwrap_or_default()
+    }
+
     /// Id of the last entry, in `log` or before it.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
-        self.log.last().map(|entry| entry.log_id).or(self.purged)
+        self.log.last().map(|stored| stored.entry.log_id).or(self.purged)
     }
 
     /// Makes this node the only voter, with `table` committed.
@@ -128,7 +162,7 @@ impl StoredState {
         self.vote = Some(vote);
         self.purged = Some(last);
         self.committed = Some(last);
-        self.snapshot = Some(StoredSnapshot { meta, table });
+        self.snapshot = Some(StoredSnapshot { meta, table: Arc::new(table) });
     }
 
     fn validate(&self) -> Result<(), &'static str> {
@@ -136,7 +170,7 @@ impl StoredState {
             return Err("its log indexes are out of range");
         }
         let mut last = self.purged;
-        for (entry, index) in self.log.iter().zip(self.first_index()..) {
+        for (StoredEntry { entry, .. }, index) in self.log.iter().zip(self.first_index()..) {
             if entry.log_id.index != index || Some(entry.log_id) <= last {
                 return Err("its log has a gap");
             }
@@ -150,7 +184,7 @@ impl StoredState {
             return Err("entries between its snapshot and its log are missing");
         }
         if snapshot.is_some_and(|snapshot| snapshot.table.validate().is_err())
-            || !self.log.iter().all(is_valid_entry)
+            || !self.log.iter().all(|stored| is_valid_entry(&stored.entry))
         {
             return Err("its slot table is invalid");
         }

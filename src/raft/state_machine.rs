@@ -20,7 +20,7 @@ use super::types::{LogId, Membership, ProposalResponse, SnapshotMeta, TypeConfig
 use crate::state_file::StoredSnapshot;
 
 /// openraft's snapshot type for the slot table.
-pub(super) type RaftSnapshot = alias::SnapshotOf<TypeConfig, Box<SlotTable>>;
+pub(super) type RaftSnapshot = alias::SnapshotOf<TypeConfig, Arc<SlotTable>>;
 
 /// The slot table and the last log entry applied to it.
 pub(crate) struct TableStateMachine {
@@ -59,11 +59,11 @@ impl TableStateMachine {
 
 /// Converts a stored snapshot to openraft's type.
 pub(super) fn to_raft_snapshot(stored: StoredSnapshot) -> RaftSnapshot {
-    RaftSnapshot { meta: stored.meta, snapshot: Box::new(stored.table) }
+    RaftSnapshot { meta: stored.meta, snapshot: stored.table }
 }
 
 impl RaftStateMachine<TypeConfig> for TableStateMachine {
-    type SnapshotData = Box<SlotTable>;
+    type SnapshotData = Arc<SlotTable>;
     type SnapshotBuilder = TableSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), io::Error> {
@@ -95,22 +95,22 @@ impl RaftStateMachine<TypeConfig> for TableStateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.voters.clone() };
-        let stored = StoredSnapshot { meta, table: (*self.table).clone() };
+        let stored = StoredSnapshot { meta, table: Arc::clone(&self.table) };
         TableSnapshotBuilder { storage: self.storage.clone(), generation: self.generation, snapshot: stored }
     }
 
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        table: Box<SlotTable>,
+        table: Arc<SlotTable>,
     ) -> Result<(), io::Error> {
         let is_kept =
             self.storage.read(|state| state.snapshot.as_ref().is_some_and(|stored| stored.meta == *meta));
         if !is_kept {
-            let stored = StoredSnapshot { meta: meta.clone(), table: (*table).clone() };
+            let stored = StoredSnapshot { meta: meta.clone(), table: Arc::clone(&table) };
             self.storage.store_snapshot_durably(self.generation, stored).await?;
         }
-        self.table = Arc::new(*table);
+        self.table = table;
         self.applied = meta.last_log_id;
         self.voters = meta.last_membership.clone();
         self.publish();

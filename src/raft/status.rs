@@ -3,9 +3,8 @@
 //! The leader is a hint, at most one node timeout old: a follower has heard it, or a quorum has answered it.
 //! Decisions that must be right need [`super::Consensus::confirm`].
 //!
-//! openraft checks its timers five times for each heartbeat. That would be most of the wake-ups of an idle node. So its
-//! tick only runs while an election may be due: none is before the leader has been silent for `leader_stickiness`. Otherwise the
-//! task here sends the leader's heartbeats.
+//! The task here also sends the leader's heartbeats, in place of openraft's timer. It sends them when the node wakes for
+//! other work, and omits one after a confirmation. That saves many of the wake-ups of an idle node.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -21,6 +20,7 @@ use larder_cluster::generation::{Generation, Term};
 use larder_cluster::id::NodeId;
 
 use super::Timing;
+use super::compaction::Compaction;
 use super::storage::RaftStorage;
 use super::types::{Metrics, Raft};
 
@@ -50,7 +50,7 @@ pub struct RaftStatus {
     pub failure: Option<String>,
 }
 
-/// Updates `status` and drives the timers of `raft`, until the task is aborted.
+/// Updates `status`, sends heartbeats and compacts the log, until the task is aborted.
 pub(super) fn watch_metrics(
     raft: &Raft,
     id: NodeId,
@@ -67,13 +67,14 @@ pub(super) fn watch_metrics(
     let status = status.clone();
     let task = async move {
         let mut is_heard = false;
+        let mut compaction = Compaction::default();
         let mut silence = pin!(sleep(timing.leader_stickiness()));
         let mut period = pin!(sleep(timing.heartbeat_pause()));
         loop {
             let latest = metrics.borrow_watched().clone();
             let next = summarize(&latest, id, generation, timing, &storage, is_heard);
-            raft.runtime_config().tick(needs_tick(&latest, &next, id));
-            let is_leader = next.is_leader;
+            // Unlike the status, this includes a leader without a quorum, which needs heartbeats to regain it.
+            let is_leader = latest.state == ServerState::Leader;
             let has_learners = !next.learners.is_empty();
             let failed = latest.running_state.is_err();
             status.send_if_modified(|status| {
@@ -85,6 +86,7 @@ pub(super) fn watch_metrics(
             if failed {
                 return;
             }
+            compaction.advance(&raft, &latest, &storage).await;
             tokio::select! {
                 biased;
                 () = contact.notified() => {
@@ -143,15 +145,6 @@ fn log_changes(before: &RaftStatus, now: &RaftStatus, storage: &RaftStorage) {
     {
         tracing::error!("raft stopped on this node: {failure}");
     }
-}
-
-/// Whether this node may have to start an election, or leads without a quorum.
-fn needs_tick(metrics: &Metrics, status: &RaftStatus, id: NodeId) -> bool {
-    // A voter may campaign until its removal is committed. The only voter does so at once.
-    let may_campaign =
-        status.is_voter || metrics.committed_membership_config.voter_ids().any(|voter| voter == id);
-    let needs_leader = status.leader.is_none() || status.voters == [id];
-    !status.is_leader && (metrics.state == ServerState::Leader || may_campaign && needs_leader)
 }
 
 fn summarize(

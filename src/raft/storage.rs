@@ -2,7 +2,7 @@
 //!
 //! openraft relies on votes, log entries and received snapshots after a crash. They are in the file before
 //! they are acknowledged. The commit index and the purged entries follow from them, and are written together
-//! with the next of them. One task at a time writes the file, outside the runtime's thread. The file always
+//! with the next of them. One task at a time encodes and writes the file, outside the runtime's thread. The file always
 //! holds the state of one moment, and concurrent writers share a write.
 //!
 //! A write that fails is repeated until it succeeds, because a full disk gets free space again. The voter
@@ -19,7 +19,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
 use larder_base::format::FormatLevels;
-use larder_base::limits::RAFT_MESSAGE_MAX_BYTES;
+use larder_base::limits::RAFT_LOG_BATCH_BYTES;
 use larder_base::lock::Mutex;
 use larder_cluster::generation::Generation;
 use larder_cluster::id::NodeId;
@@ -107,6 +107,11 @@ impl RaftStorage {
         self.read(|state| state.generation)
     }
 
+    /// Encoded size of the entries in the log.
+    pub fn log_bytes(&self) -> usize {
+        self.read(|state| state.log.iter().map(|stored| stored.bytes).sum())
+    }
+
     pub(super) fn read<T>(&self, look: impl FnOnce(&StoredState) -> T) -> T {
         look(&self.shared.state.lock().0)
     }
@@ -164,12 +169,9 @@ impl RaftStorage {
         let Some((file, writing)) = &self.shared.file else { return };
         let mut written = self.shared.flushed_change.lock().await;
         while *written < count {
-            let (bytes, holds) = {
-                let guard = self.shared.state.lock();
-                (encode(&guard.0), guard.1)
-            };
+            let (state, holds) = self.shared.state.lock().clone();
             let file = Arc::clone(file);
-            let write = move || file.write(&bytes?);
+            let write = move || file.write(&encode(&state)?);
             let result = if *writing == WriteMode::Blocking { write() } else { run_blocking(write).await };
             let failure = result.err().map(|error| error.to_string());
             let earlier = std::mem::replace(&mut *self.shared.failure.lock(), failure.clone());
@@ -195,9 +197,18 @@ impl RaftStorage {
         RaftLog { storage: self.clone(), generation: self.generation() }
     }
 
-    /// Stores a snapshot in memory. The next write saves it.
+    /// Stores a snapshot in memory, unless there is a later one. The next write saves it.
     pub(super) fn store_snapshot(&self, generation: Generation, snapshot: StoredSnapshot) -> io::Result<u64> {
-        self.modify(generation, |state| state.snapshot = Some(snapshot))
+        self.modify(generation, |state| {
+            // A snapshot of the leader may have arrived while this one was built.
+            if state
+                .snapshot
+                .as_ref()
+                .is_none_or(|stored| stored.meta.last_log_id <= snapshot.meta.last_log_id)
+            {
+                state.snapshot = Some(snapshot);
+            }
+        })
     }
 
     /// Stores a snapshot, and waits until the file contains it.
@@ -240,26 +251,25 @@ impl RaftLogReader<TypeConfig> for RaftLog {
                 Bound::Excluded(index) => index.saturating_add(1),
                 Bound::Unbounded => 0,
             };
-            let skipped = usize::try_from(from.saturating_sub(state.first_index())).unwrap_or(usize::MAX);
-            let entries = state.log.iter().skip(skipped);
+            let entries = state.entries_from(from).iter().map(|stored| &*stored.entry);
             entries.take_while(|entry| range.contains(&entry.log_id.index)).cloned().collect()
         }))
     }
 
-    /// The entries of one message. A change of settings may fill half of it.
+    /// The entries of one message.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let mut entries = self.try_get_log_entries(start..end).await?;
-        let mut bytes = 0;
-        let mut count = 0;
-        for entry in &entries {
-            bytes += postcard::to_allocvec(entry).map_or(0, |encoded| encoded.len());
-            if bytes > RAFT_MESSAGE_MAX_BYTES / 2 {
-                break;
+        Ok(self.storage.read(|state| {
+            let mut entries = Vec::new();
+            let mut bytes = 0;
+            for stored in state.entries_from(start) {
+                bytes += stored.bytes;
+                if stored.entry.log_id.index >= end || bytes > RAFT_LOG_BATCH_BYTES && !entries.is_empty() {
+                    break;
+                }
+                entries.push(Entry::clone(&stored.entry));
             }
-            count += 1;
-        }
-        entries.truncate(count.max(1));
-        Ok(entries)
+            entries
+        }))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -305,7 +315,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             let next = state.first_index() + state.log.len() as u64;
             for (index, entry) in (next..).zip(entries) {
                 follows &= entry.log_id.index == index;
-                state.log.push(entry);
+                state.log.push(Arc::new(entry).into());
             }
         })?;
         if !follows {
@@ -337,7 +347,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.storage
             .modify(self.generation, |state| {
-                state.log.retain(|entry| entry.log_id.index > upto.index);
+                state.log.retain(|stored| stored.entry.log_id.index > upto.index);
                 state.purged = state.purged.max(Some(upto));
             })
             .map(|_| ())
@@ -352,7 +362,7 @@ pub(crate) struct TableSnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for TableSnapshotBuilder {
-    type SnapshotData = Box<SlotTable>;
+    type SnapshotData = Arc<SlotTable>;
 
     async fn build_snapshot(&mut self) -> Result<crate::state_machine::RaftSnapshot, io::Error> {
         // Not flushed: the log in the file still reaches back far enough. The write that drops old entries

@@ -31,6 +31,7 @@ pub mod witnesses;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -231,8 +232,9 @@ pub struct SlotTable {
     pub unplaced_since: Option<u64>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
-    /// By the name of their kind. A node keeps the kinds that it does not know.
-    pub settings: BTreeMap<String, AgreedSettings>,
+    /// By the name of their kind. A node keeps the kinds that it does not know. Versions of the table share the
+    /// kinds that have not changed.
+    pub settings: BTreeMap<String, Arc<AgreedSettings>>,
 }
 
 impl SlotTable {

@@ -44,7 +44,7 @@ impl SlotTable {
     /// The settings of a kind; empty and of version 0 if they were never changed.
     pub fn settings_of(&self, kind: &str) -> &AgreedSettings {
         static NONE: AgreedSettings = AgreedSettings { version: 0, entries: BTreeMap::new() };
-        self.settings.get(kind).unwrap_or(&NONE)
+        self.settings.get(kind).map_or(&NONE, Arc::as_ref)
     }
 
     /// The settings of a kind after a change, without a check of its version.
@@ -75,7 +75,8 @@ impl SlotTable {
         if changed == *present {
             return Err(ChangeError::NoChange);
         }
-        self.settings.insert(changes.kind.clone(), AgreedSettings { version: self.version + 1, ..changed });
+        let changed = AgreedSettings { version: self.version + 1, ..changed };
+        self.settings.insert(changes.kind.clone(), Arc::new(changed));
         Ok(())
     }
 }

@@ -3,7 +3,10 @@
 //! The receiver takes them from its own table, if that has the same version of them. Otherwise it cannot decode the
 //! payload, and gets the table with its next lease. So does a release that knows only whole tables.
 
+use std::sync::Arc;
+
 use super::message::decode_table;
+use larder_cluster::slot_table::settings::AgreedSettings;
 use larder_cluster::slot_table::{SlotTable, TableVersion};
 
 /// The begin of an abridged table, with which no whole one begins. As the payload of a request, it allows an abridged
@@ -19,7 +22,7 @@ pub fn encode(table: &SlotTable, known: Option<TableVersion>) -> Vec<u8> {
     let mut omitted = Vec::new();
     for (kind, settings) in &mut abridged.settings {
         if Some(settings.version) <= known_version && settings.bytes() >= OMITTED_MIN_BYTES {
-            settings.entries.clear();
+            *settings = Arc::new(AgreedSettings { version: settings.version, ..AgreedSettings::default() });
             omitted.push(kind.clone());
         }
     }
@@ -40,7 +43,7 @@ pub fn decode(payload: &[u8], own: &SlotTable) -> Option<SlotTable> {
     }
     for kind in omitted {
         let settings = table.settings.get_mut(&kind)?;
-        *settings = own.settings.get(&kind).filter(|own| own.version == settings.version)?.clone();
+        *settings = Arc::clone(own.settings.get(&kind).filter(|own| own.version == settings.version)?);
     }
     table.validate().ok()?;
     Some(table)

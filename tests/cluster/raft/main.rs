@@ -4,6 +4,7 @@
 
 mod chaos;
 mod guarantees;
+mod log_size;
 mod network;
 mod persistence;
 mod voters;

@@ -80,7 +80,7 @@ fn requests_and_responses_are_frozen() {
 #[test]
 fn an_abridged_slot_table_is_frozen() {
     let mut table = all_variants::<SlotTable>().remove(0);
-    for settings in table.settings.values_mut() {
+    for settings in table.settings.values_mut().map(Arc::make_mut) {
         settings.entries.insert("large".to_owned(), vec![0; 4096].into());
         settings.version = table.version;
     }
