@@ -57,7 +57,7 @@ impl RequestHandler for RpcServer {
         };
         // Work on keys belongs on a replication thread, and all else on the control thread, whatever the connection.
         let threads = self.node.threads();
-        let other_thread = match (request.works_on_keys(), from.class.carries_keys()) {
+        let other_thread = match (request.works_on_keys(), from.class.carries_client_data()) {
             (true, false) => Some(threads.receiving(from.node_id).clone()),
             (false, true) => Some(threads.control().clone()),
             _ => None,

@@ -2,10 +2,10 @@
 //!
 //! The tasks run on threads of their own, apart from the workers that serve clients. The control thread has Raft,
 //! gossip, leases and all decisions on slots. The replication threads move the keys: they seal, encrypt, decrypt and
-//! apply changes, and they copy, compare and purge slots. So no amount of writes delays a lease. This crate
-//! knows sockets and deadlines. The pure parts in [`larder_cluster`] make the decisions. Time comes only from
-//! `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that a simulation
-//! can control both.
+//! apply changes, and they copy, compare and purge slots. They also forward published messages. So no amount of writes
+//! delays a lease. This crate knows sockets and deadlines. The pure parts in [`larder_cluster`] make the decisions. Time
+//! comes only from `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that a
+//! simulation can control both.
 //!
 //! Folders in the order of their dependencies; each uses only those before it:
 //! - `transport`: authenticated connections between nodes

@@ -67,7 +67,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                 for queue in queues.values().filter(|queue| scope == Scope::Cluster || queue.has_gateway) {
                     queue.try_push(&outgoing.counts, &body, messages);
                 }
-                // Published messages must not starve the traffic that keeps this node in the cluster.
+                // Published messages must not starve the replication, which shares this thread.
                 yield_now().await;
             }
         }

@@ -300,14 +300,18 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     threads.sealing().spawn(sender::seal_changesets(Arc::clone(node)));
     threads.replication(1).spawn(anti_entropy::run(Arc::clone(node)));
     threads.replication(1).spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));
+    threads
+        .replication(1)
+        .spawn(client_notices::run(Arc::clone(&hub), Arc::clone(ownership.loss_notifier())));
     let queues = Arc::new(PeerQueues::default());
+    threads.replication(1).spawn(pubsub::forward(Arc::clone(node), Arc::clone(&queues)));
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
     tokio::spawn(reconnect::run(Arc::clone(node)));
     tokio::spawn(links::watch(Arc::clone(node)));
     tokio::spawn(recovery::fence_old_generation(node.consensus().clone(), Arc::clone(&ownership)));
     tokio::spawn(holder::renew_forever(Arc::clone(node)));
-    tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), node.process()));
+    tokio::spawn(expiry::watch(hub, Arc::clone(&ownership), node.process()));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
     tokio::spawn(handover::give_back(Arc::clone(node)));
@@ -316,15 +320,13 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(duplicate_nodes::watch(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
     tokio::spawn(registration::track_peers(Arc::clone(node)));
-    tokio::spawn(client_notices::run(hub, Arc::clone(ownership.loss_notifier())));
     tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
-    tokio::spawn(status::publish_status(Arc::clone(node), Arc::clone(&queues)));
+    tokio::spawn(status::publish_status(Arc::clone(node), queues));
     tokio::spawn(reports::fetch_when_wanted(Arc::clone(node)));
     tokio::spawn(witnesses::ask_when_wanted(Arc::clone(node)));
     tokio::spawn(events::follow_tables(Arc::clone(node)));
     tokio::spawn(events::follow_state(Arc::clone(node)));
     tokio::spawn(publish_vote_failure(node.consensus().clone(), node.gossip().clone()));
-    tokio::spawn(pubsub::forward(Arc::clone(node), queues));
     tokio::spawn(admin::run_requests(Arc::clone(node), requests));
 }
 

@@ -19,8 +19,10 @@ pub(crate) async fn save_changes(node: Arc<Node>) {
     // A cluster that has never had rules needs no file.
     let mut saved = (!path.exists()).then(RuleDefinitions::new);
     loop {
-        let rules = hub.rules.of_commands(|present| present.rules.clone());
-        if saved.as_ref() != Some(&rules) {
+        let changed = hub
+            .rules
+            .of_commands(|present| (saved.as_ref() != Some(&present.rules)).then(|| present.rules.clone()));
+        if let Some(rules) = changed {
             let target = path.clone();
             match spawn_blocking(move || rule_sources::save(&target, &rules).map(|()| rules)).await {
                 Ok(Ok(rules)) => saved = Some(rules),

@@ -55,13 +55,13 @@ pub(crate) async fn save_changes(node: Arc<Node>) {
     // A cluster that has never had users needs no file.
     let mut saved = (!path.exists()).then(TableVersion::default);
     loop {
-        let users = AgreedUsers::of(&tables.borrow_and_update());
-        let version = users.version;
+        let table = Arc::clone(&tables.borrow_and_update());
+        let version = AgreedUsers::version_in(&table);
         // The first tables of a restarted node may be older than the file.
         let is_installed = hub.security.users.read(|sources| sources.agreed_version == version);
         if is_installed && saved != Some(version) {
             let target = path.clone();
-            match spawn_blocking(move || save(&target, &users)).await {
+            match spawn_blocking(move || save(&target, &AgreedUsers::of(&table))).await {
                 Ok(Ok(())) => saved = Some(version),
                 Ok(Err(error)) => warn!("cannot save {}: {error}", path.display()),
                 // The runtime ends, or a panic has been printed.

@@ -37,7 +37,7 @@ impl AgreedUsers {
     }
 
     /// The version of a table's users. It has the generation, because a recovery may use a version again.
-    pub(crate) fn version_in(table: &SlotTable) -> TableVersion {
+    pub fn version_in(table: &SlotTable) -> TableVersion {
         TableVersion { generation: table.generation, version: table.settings_of(USERS).version }
     }
 }
@@ -314,10 +314,13 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
     );
 }
 
-/// Replaces the users of the cluster.
+/// Replaces the users of the cluster. It parses only those that have changed, because it runs on the control thread.
 pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
-    let user =
-        |(name, text): (&String, &String)| (name.clone(), (!text.is_empty()).then(|| parse_user(name, text)));
+    let mut before = hub.security.users.read(|sources| sources.agreed.clone());
+    let user = |(name, text): (&String, &String)| {
+        let unchanged = before.remove(name).flatten().filter(|user| user.to_string() == *text);
+        (name.clone(), unchanged.or_else(|| (!text.is_empty()).then(|| parse_user(name, text))))
+    };
     let users = agreed.rules.iter().map(user).collect();
     change(hub, NO_CALLER, |sources| {
         sources.agreed = users;

@@ -155,23 +155,49 @@ impl Users {
 /// That holds if the user was deleted, and for a subscriber whose user has lost a channel pattern. It also holds in
 /// broadcasting mode after the loss of a key pattern, because the client would miss invalidations of cached keys.
 pub fn must_disconnect(client: &Client, earlier: &User, present: Option<&User>) -> bool {
-    present.is_none_or(|user| {
-        client.has(flag::PUBSUB) && !user.keeps_channels_of(earlier)
-            || client.has(flag::TRACKING_BCAST) && !user.keeps_keys_of(earlier)
-    })
+    Loss::between(earlier, present).affects(client)
+}
+
+/// What a change has taken from a user.
+#[derive(Default, PartialEq, Eq)]
+struct Loss {
+    is_deleted: bool,
+    of_channels: bool,
+    of_keys: bool,
+}
+
+impl Loss {
+    fn between(earlier: &User, present: Option<&User>) -> Self {
+        match present {
+            None => Self { is_deleted: true, ..Self::default() },
+            // The comparison of the patterns takes quadratic time, and most users have not changed.
+            Some(user) if std::ptr::eq(user, earlier) => Self::default(),
+            Some(user) => Self {
+                is_deleted: false,
+                of_channels: !user.keeps_channels_of(earlier),
+                of_keys: !user.keeps_keys_of(earlier),
+            },
+        }
+    }
+
+    fn affects(&self, client: &Client) -> bool {
+        self.is_deleted
+            || self.of_channels && client.has(flag::PUBSUB)
+            || self.of_keys && client.has(flag::TRACKING_BCAST)
+    }
 }
 
 fn disconnect_after_loss(clients: &Clients, caller: u64, before: &UserMap, after: &UserMap) {
-    let keeps_patterns = |(name, earlier): (&String, &Arc<User>)| {
-        after.get(name).is_some_and(|user| user.keeps_channels_of(earlier) && user.keeps_keys_of(earlier))
-    };
-    if before.iter().all(keeps_patterns) {
+    let losses: BTreeMap<&String, Loss> = before
+        .iter()
+        .map(|(name, earlier)| (name, Loss::between(earlier, after.get(name).map(Arc::as_ref))))
+        .filter(|(_, loss)| *loss != Loss::default())
+        .collect();
+    if losses.is_empty() {
         return;
     }
     for client in clients.list().iter().filter(|client| client.id != caller) {
-        let name = client.user_name();
-        let present = after.get(&name).map(Arc::as_ref);
-        if before.get(&name).is_some_and(|earlier| must_disconnect(client, earlier, present)) {
+        if losses.get(&client.user_name()).is_some_and(|loss| loss.affects(client)) {
             client.kill();
         }
     }

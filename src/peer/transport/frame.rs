@@ -55,8 +55,8 @@ impl LinkClass {
     pub const ALL: [Self; 5] = [Self::Control, Self::Bulk, Self::Publish, Self::Replication, Self::Gateway];
 
     /// Whether the connections run on the replication threads.
-    pub(crate) fn carries_keys(self) -> bool {
-        matches!(self, Self::Bulk | Self::Replication)
+    pub(crate) fn carries_client_data(self) -> bool {
+        matches!(self, Self::Bulk | Self::Publish | Self::Replication)
     }
 
     /// Maximum length of a message body.

@@ -95,7 +95,7 @@ async fn handle_connection(
             return Ok(());
         }
         let inner = Arc::clone(&inner);
-        if !session.peer.class.carries_keys() {
+        if !session.peer.class.carries_client_data() {
             return session.run_while_allowed(&inner, handler).await;
         }
         let thread = inner.threads.receiving(session.peer.node_id).clone();

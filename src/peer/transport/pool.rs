@@ -11,8 +11,8 @@
 //! [`ConnectionPool::notify_with_backpressure`] waits until the message is sent or the connection is lost,
 //! and [`ConnectionPool::notify`] drops the message.
 //!
-//! Connections that [carry keys](LinkClass::carries_keys) run on the replication threads, and all others on the control
-//! thread.
+//! Connections that [carry keys or published messages](LinkClass::carries_client_data) run on the replication threads,
+//! and all others on the control thread.
 //!
 //! An address does not identify a node. With [`Destination::node`] only the intended node gets the message.
 
@@ -248,7 +248,7 @@ impl ConnectionPool {
         outgoing.insert(key, outbound);
         drop(outgoing);
         let thread = match to.node {
-            Some(node) if to.class.carries_keys() => self.threads().sending(node),
+            Some(node) if to.class.carries_client_data() => self.threads().sending(node),
             _ => self.threads().control(),
         };
         thread.spawn(outbound::run(self.inner.clone(), key, messages, budget.clone(), retry));

@@ -1,4 +1,4 @@
-//! The threads of a node: one for control, and some for the keys and changes that travel between nodes.
+//! The threads of a node: one for control, and some for the keys, changes and published messages that travel between nodes.
 
 use std::future::{Future, pending};
 use std::panic::resume_unwind;
