@@ -37,9 +37,9 @@ fn depth() -> Option<u8> {
     Some(text.parse().unwrap_or_else(|error| panic!("LARDER_MODEL_DEPTH {text}: {error}")))
 }
 
-/// The number of states in a bounded exploration: [`STATES_MAX`] in `tests/run nightly`, and otherwise a quarter.
+/// The number of states in a bounded exploration: [`STATES_MAX`] with `LARDER_TEST_FULL=1`, and otherwise a quarter.
 fn bound() -> usize {
-    if std::env::var_os("LARDER_TEST_NIGHTLY").is_some() { STATES_MAX } else { STATES_MAX / 4 }
+    if std::env::var_os("LARDER_TEST_FULL").is_some() { STATES_MAX } else { STATES_MAX / 4 }
 }
 
 /// Explores `model`. Returns a violated property with the actions that lead there, and the states that should

@@ -25,11 +25,10 @@
 //!
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised times.
 //!
-//! `LARDER_SIM_SEEDS=100000 cargo test --test simulation` sets the number of seeds with random
-//! faults. The other tests scale their numbers by the same factor, and are ignored if less than one seed is left.
-//! `LARDER_SIM_FROM` sets the first seed, and every test must pass with any seed. A failure names its seed.
-//! `LARDER_SIM_SEED=n` repeats that seed and prints all events and the logs of the nodes. A seed determines
-//! everything: the same build prints the same lines.
+//! `cargo test` plays 2 seeds with random faults, `LARDER_TEST_FULL=1` plays 30, and `LARDER_SIM_SEEDS` sets any other
+//! number. The other tests scale their numbers by the same factor, and are ignored if less than one seed is left.
+//! `LARDER_SIM_FROM` sets the first seed, and every test must pass with any seed. A failure names its seed, and
+//! `LARDER_SIM_SEED=n` repeats it with all events and the logs of the nodes. The same build prints the same lines for it.
 
 mod bootstrap;
 mod caching;
@@ -108,9 +107,9 @@ const SETTLE_MS: u64 = 30_000;
 const FORM_MS: u64 = 20_000;
 /// Longest time until messages reach all nodes after the last fault, in virtual time.
 const HEAR_MS: u64 = 10_000;
-/// Number of seeds with random faults by default. Half of them are played with replicas.
-const SEEDS: u64 = 14;
-/// Number of seeds by default that are played twice and compared.
+/// Seeds with random faults in a full run. Half of them are played with replicas.
+const FULL_SEEDS: u64 = 30;
+/// Seeds of a full run that are played twice and compared.
 const REPEATED_SEEDS: u64 = 2;
 /// Largest number of worlds in which a script looks for its situation.
 const WORLDS_MAX: u64 = 60;
@@ -137,7 +136,7 @@ pub struct World {
     is_quiet: bool,
     /// Whether the clocks of all machines run at the rate of virtual time.
     has_exact_clocks: bool,
-    /// Whether the nodes compress every string. Small nodes never do, because the filler would no longer fill them.
+    /// Whether the nodes compress every string. Small nodes never do.
     compresses: bool,
     spills: bool,
 }
@@ -294,7 +293,7 @@ impl World {
             replicas: self.replicas,
             failure_grace_s: self.failure_grace_s,
             is_small: self.clients.fills_nodes,
-            compresses: self.compresses && !self.clients.fills_nodes,
+            compresses: self.compresses,
             spills: self.spills && !self.clients.fills_nodes,
         };
         let host = Host::new(&mut self.sim, plan);
@@ -488,11 +487,11 @@ fn asked(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
-/// The seeds of a test that has `by_default` of them without `LARDER_SIM_SEEDS`.
-fn seeds(by_default: u64) -> Range<u64> {
+/// The seeds of a test that has `in_full_run` of them with `LARDER_TEST_FULL=1`.
+fn seeds(in_full_run: u64) -> Range<u64> {
     let from = asked("LARDER_SIM_FROM").unwrap_or(0);
-    let count = by_default * asked("LARDER_SIM_SEEDS").unwrap_or(SEEDS) / SEEDS;
-    from..from + count
+    let by_default = if asked("LARDER_TEST_FULL").is_some() { FULL_SEEDS } else { SEEDED.len() as u64 };
+    from..from + in_full_run * asked("LARDER_SIM_SEEDS").unwrap_or(by_default) / FULL_SEEDS
 }
 
 /// The case that a seed stands for. Consecutive seeds cover all cases.
@@ -515,7 +514,7 @@ const VERBOSE: [&str; 2] = ["verbose", "verbose_with_replicas"];
 /// A test that follows a script.
 struct Script {
     name: &'static str,
-    /// Number of seeds by default.
+    /// Number of seeds in a full run.
     seeds: u64,
     /// Plays one seed.
     play: fn(u64),
@@ -529,10 +528,10 @@ macro_rules! script {
 }
 
 const SCRIPTS: &[Script] = &[
-    script!(bootstrap::bootstrap_succeeds_although_voters_crash, 25),
-    script!(bootstrap::three_nodes_form_a_cluster_in_time, 6),
-    script!(bootstrap::two_halves_create_no_cluster_while_separated, 2),
-    script!(caching::fill_leases_keep_stale_values_out_under_random_faults, 3),
+    script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
+    script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
+    script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
+    script!(caching::fill_leases_keep_stale_values_out_under_random_faults, 6),
     script!(caching::basic_cache_aside_serves_stale_values, 1),
     script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
     script!(databases::databases_keep_their_transactions_under_random_faults, 4),
@@ -545,41 +544,41 @@ const SCRIPTS: &[Script] = &[
     script!(drain::undrained_nodes_are_active_members_again, 4),
     script!(drain::a_node_that_stops_while_it_joins_leaves, 4),
     script!(drain::a_draining_node_keeps_its_lease, 4),
-    script!(failover::a_crashed_node_is_replaced_in_time, 8),
-    script!(failover::a_crashed_leader_is_replaced_in_time, 8),
+    script!(failover::a_crashed_node_is_replaced_in_time, 15),
+    script!(failover::a_crashed_leader_is_replaced_in_time, 15),
     script!(isolation::a_total_partition_causes_no_failover, 32),
     script!(isolation::a_frozen_node_keeps_its_keys, 8),
     script!(isolation::old_keys_never_return_after_the_wait, 2),
     script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
     script!(links::a_node_steps_aside_while_its_link_is_cut, 3),
     script!(links::a_crash_is_no_broken_link, 2),
-    script!(migration::a_source_crashes_at_each_step_of_a_migration, 10),
-    script!(migration::a_target_crashes_at_each_step_of_a_migration, 10),
-    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 10),
-    script!(operator::no_step_of_an_operator_costs_a_current_copy, 5),
-    script!(partitions::a_majority_serves_all_slots_without_the_minority, 1),
-    script!(partitions::a_majority_serves_all_slots_without_the_leader, 1),
-    script!(partitions::a_node_that_cannot_send_is_replaced, 1),
-    script!(partitions::a_node_that_cannot_receive_is_replaced, 1),
-    script!(partitions::a_leader_that_cannot_send_is_replaced, 1),
-    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 1),
-    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 1),
-    script!(recovery::returning_voters_join_the_recovered_cluster, 2),
-    script!(recovery::isolated_voters_join_the_recovered_cluster, 6),
-    script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 2),
-    script!(recovery::recovery_fails_while_a_leader_exists, 2),
+    script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
+    script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
+    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
+    script!(operator::no_step_of_an_operator_costs_a_current_copy, 6),
+    script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
+    script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
+    script!(partitions::a_node_that_cannot_send_is_replaced, 2),
+    script!(partitions::a_node_that_cannot_receive_is_replaced, 2),
+    script!(partitions::a_leader_that_cannot_send_is_replaced, 2),
+    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 2),
+    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 2),
+    script!(recovery::returning_voters_join_the_recovered_cluster, 6),
+    script!(recovery::isolated_voters_join_the_recovered_cluster, 15),
+    script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
+    script!(recovery::recovery_fails_while_a_leader_exists, 6),
     script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
     script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
     script!(replacements::replacements_in_a_row_keep_the_quorum_and_all_keys, 3),
-    script!(replicas::no_key_is_lost_with_a_node, 2),
-    script!(replicas::no_key_is_lost_with_two_nodes_at_once, 2),
-    script!(replicas::no_key_is_lost_with_a_quick_restart, 2),
-    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 2),
-    script!(restarts::any_nodes_restart_together_with_their_keys, 7),
+    script!(replicas::no_key_is_lost_with_a_node, 4),
+    script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
+    script!(replicas::no_key_is_lost_with_a_quick_restart, 4),
+    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 4),
+    script!(restarts::any_nodes_restart_together_with_their_keys, 14),
     script!(restarts::a_restart_of_all_nodes_moves_no_slot, 4),
     script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
-    script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 1),
+    script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
     script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
     script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 2),
 ];
@@ -629,13 +628,13 @@ fn play_seeds(name: &str, seeds: Range<u64>) -> Result<Vec<String>, String> {
 }
 
 /// A test that plays its seeds and passes their outputs to `report`, or replays the seed in `LARDER_SIM_SEED`.
-fn trial(name: &'static str, by_default: u64, report: fn(&[String]) -> Result<(), Failed>) -> Trial {
+fn trial(name: &'static str, in_full_run: u64, report: fn(&[String]) -> Result<(), Failed>) -> Trial {
     Trial::test(name, move || match asked("LARDER_SIM_SEED") {
         Some(seed) if process::show(name, seed) => Ok(()),
         Some(seed) => Err(format!("seed {seed} failed").into()),
-        None => report(&play_seeds(name, seeds(by_default))?),
+        None => report(&play_seeds(name, seeds(in_full_run))?),
     })
-    .with_ignored_flag(seeds(by_default).is_empty())
+    .with_ignored_flag(seeds(in_full_run).is_empty())
 }
 
 /// Adds up the [`Summary`] of each seed with random faults.
@@ -656,8 +655,9 @@ fn summarize(outputs: &[String]) -> Result<(), Failed> {
         sum(2),
         sum(3)
     );
-    // `tests/run` plays a single seed, and one with many faults has fewer than 500 replies.
-    if sum(1) > 300 * count { Ok(()) } else { Err("clients got hardly any replies".into()) }
+    // The floor of 500 is one for the mean. A single seed with many faults may have fewer replies.
+    let floor = if count == 1 { 300 } else { 500 * count };
+    if sum(1) > floor { Ok(()) } else { Err("clients got hardly any replies".into()) }
 }
 
 /// A failure must be reproducible from its seed.
@@ -685,7 +685,7 @@ fn main() -> ExitCode {
         process::play(seed, || play_alone(seed, &name));
         return ExitCode::SUCCESS;
     }
-    let mut trials = Vec::from(SEEDED.map(|name| trial(name, SEEDS / 2, summarize)));
+    let mut trials = Vec::from(SEEDED.map(|name| trial(name, FULL_SEEDS / 2, summarize)));
     trials.push(
         Trial::test("a_seed_is_reproducible", a_seed_is_reproducible)
             .with_ignored_flag(seeds(REPEATED_SEEDS).is_empty()),
