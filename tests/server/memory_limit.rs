@@ -196,6 +196,7 @@ fn payload_bytes(keyspace: &Keyspace) -> usize {
 }
 
 #[test]
+#[ignore = "nightly: keeps a core busy for a minute"]
 fn changing_value_sizes_waste_no_memory() {
     std::thread::scope(|scope| {
         for (shard_bits, limit_bytes) in [(0, 16 << 20), (3, 32 << 20)] {
@@ -247,6 +248,7 @@ fn entries_of_mixed_sizes_fill_a_small_limit() {
     // Key, header and index of an entry.
     const KEY_BYTES: usize = 28;
     let limit = LIMIT_BYTES.to_string();
+    // The share counts the bytes of the values as they were written, and leaves no room for the buffers of a training.
     let server = Server::start(&["--maxmemory", &limit, "--threads", "2", "--compression", "no"]);
     let mut client = server.connect();
     let mut rng = Rng::seeded(7);

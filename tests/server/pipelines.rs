@@ -16,6 +16,7 @@ fn long_command(head: &str, count: usize, element: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "nightly: keeps a core busy for a minute"]
 fn requests_may_have_more_than_a_million_arguments() {
     const COUNT: usize = 1_200_000;
     let server = Server::start(&["--maxmemory", "2gb"]);
