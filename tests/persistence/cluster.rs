@@ -381,8 +381,7 @@ fn the_status_shows_the_progress_of_a_restart() {
     });
 
     let bind = vec![BindAddress { ip: address.ip(), optional: false }];
-    let config =
-        Config { bind, port: address.port(), cluster_enabled: true, threads: 1, ..Config::default() };
+    let config = Config { bind, port: address.port(), cluster_enabled: true, ..Config::default() };
     let hub = larder::app::build(Arc::new(ConfigStore::new(config.clone(), None)));
     hub.persistence.begin_load(1_000, hub.clock.wall_ms());
     hub.persistence.status().load.loaded_bytes = 250;
@@ -392,6 +391,8 @@ fn the_status_shows_the_progress_of_a_restart() {
     }
     hub.shutdown_signal.request(ShutdownMode::Graceful, "the test");
     drop(server.wait());
+    // A child that another test is starting has a copy of the listener until it runs its program.
+    cluster.wait("the address is free", || cluster.dial(2).is_err());
 
     cluster.run(2, 3);
     cluster.wait_ok();

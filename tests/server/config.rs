@@ -310,7 +310,10 @@ fn config_set_loglevel_changes_the_running_log() {
     level("debug");
     tracing::trace!("fourth");
     let text = fs::read_to_string(path).expect("lines");
-    let lines: Vec<&str> = text.lines().collect();
+    // The log is that of the whole process, so the embedded servers of other tests write to it, too.
+    let messages = ["first", "second", "third", "fourth"].map(|word| format!("\"message\":\"{word}\""));
+    let is_own = |line: &&str| messages.iter().any(|message| line.contains(message));
+    let lines: Vec<&str> = text.lines().filter(is_own).collect();
     assert_eq!(lines.len(), 2, "{text}");
     assert!(lines[0].contains("\"message\":\"second\",\"number\":2"), "{text}");
     assert!(lines[1].contains("\"level\":\"TRACE\"") && lines[1].contains("fourth"), "{text}");
