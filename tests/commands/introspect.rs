@@ -113,7 +113,8 @@ fn latency_events_are_recorded_above_the_threshold() {
 fn eviction_is_a_latency_event() {
     let server = Server::start(&["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru"]);
     let mut client = server.connect();
-    client.check("DEBUG POPULATE 150000 small 64", "OK");
+    // Values below 64 bytes are never compressed.
+    client.check("DEBUG POPULATE 150000 small 63", "OK");
     client.check("CONFIG SET latency-monitor-threshold 1", "OK");
     client.check(&format!("SET large {}", "x".repeat(8 << 20)), "OK");
     let history = client.line("LATENCY HISTORY eviction-cycle");

@@ -3,6 +3,7 @@
 
 use crate::strings::counts;
 use crate::support::client::Client;
+use crate::support::documents::noise;
 use crate::support::frame::Frame;
 use crate::support::server::{Server, both_protocols};
 
@@ -156,9 +157,8 @@ fn setrange_evicts_before_it_fills_a_gap() {
     const LIMIT: u64 = 24 << 20;
     let server = Server::start(&["--maxmemory", "24mb", "--threads", "1"]);
     let mut client = server.connect();
-    let value = "v".repeat(1_000);
     for number in 0..30_000 {
-        client.send(&["SET", &format!("key:{number}"), &value]);
+        client.send(&["SET", &format!("key:{number}"), &noise(number, 1_000)]);
     }
     for _ in 0..30_000 {
         assert_eq!(client.reply().to_string(), "OK");
@@ -178,10 +178,9 @@ fn noeviction_fills_memory_up_to_the_limit() {
     for policy in ["volatile-lru", "volatile-ttl", "noeviction"] {
         let server = Server::start(&["--maxmemory", "24mb", "--maxmemory-policy", policy]);
         let mut client = server.connect();
-        let value = "v".repeat(1_000);
         let mut refused = 0;
         for number in 0..40_000 {
-            client.send(&["SET", &format!("key:{number}"), &value]);
+            client.send(&["SET", &format!("key:{number}"), &noise(number, 1_000)]);
         }
         for _ in 0..40_000 {
             refused += usize::from(client.reply().is_error());
@@ -189,6 +188,6 @@ fn noeviction_fills_memory_up_to_the_limit() {
         assert!(refused > 10_000, "{policy}: {refused}");
         assert!(info(&mut client, "used_memory") <= (24 << 20) + (1 << 20), "{policy}");
         client.check("SET k v", "-OOM command not allowed when used memory > 'maxmemory'.");
-        client.check("GET key:0", &format!("\"{value}\""));
+        assert_eq!(client.line("GET key:0").text(), noise(0, 1_000));
     }
 }

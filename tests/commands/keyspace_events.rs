@@ -151,7 +151,8 @@ fn a_transaction_can_enable_events_for_its_next_commands() {
 #[test]
 fn evicted_keys_cause_events() {
     let mut recorder = Recorder::of(KeyspaceEvents::EVICTED);
-    recorder.run("CONFIG SET maxmemory 4mb");
+    // An embedded server does not repeat a write that has to wait for a dictionary.
+    recorder.run("CONFIG SET maxmemory 4mb compression no");
     let value = "v".repeat(1000);
     let mut evicted = Vec::new();
     for number in 0..100_000 {

@@ -1,6 +1,7 @@
 //! Keyspace notifications as subscribers receive them, for each class of events.
 
 use crate::support::client::Client;
+use crate::support::documents::noise;
 use crate::support::server::{Server, both_protocols};
 
 /// Marks the end of a step on the subscriber's own channel.
@@ -106,9 +107,8 @@ fn expired_and_evicted_keys_are_published() {
     control.check("SET gone v PX 1", "OK");
     subscriber.expect(r#"["message", "__keyevent@0__:expired", "gone"]"#);
     control.check("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lru", "OK");
-    let value = "v".repeat(1000);
     for number in 0..10_000 {
-        control.send(&["SET", &format!("key:{number}"), &value]);
+        control.send(&["SET", &format!("key:{number}"), &noise(number, 1000)]);
         control.reply();
     }
     let told = subscriber.reply().to_string();

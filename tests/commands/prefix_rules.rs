@@ -3,6 +3,7 @@
 use larder::base::rules::definition::RULES_MAX;
 
 use crate::support::client::Client;
+use crate::support::documents::noise;
 use crate::support::frame::Frame;
 use crate::support::paths::LARDER;
 use crate::support::server::{Server, both_protocols, wait_until};
@@ -319,7 +320,10 @@ fn pinned_keys_survive_a_full_cache_and_have_a_bounded_share() {
 
     let fill_cache = |client: &mut Client| {
         for number in 0..1000 {
-            assert_eq!(client.cmd(&["SET", &format!("page:{number}"), &value]).to_string(), "OK");
+            assert_eq!(
+                client.cmd(&["SET", &format!("page:{number}"), &noise(number, value.len())]).to_string(),
+                "OK"
+            );
         }
     };
     fill_cache(&mut client);

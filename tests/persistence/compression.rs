@@ -56,7 +56,7 @@ fn a_full_server_keeps_its_keys_over_a_restart() {
 #[test]
 fn a_full_server_keeps_values_that_do_not_shrink_after_a_restart() {
     let (_dir, dir) = directory();
-    let flags = ["--maxmemory", "48mb", "--threads", "4", "--compression", "auto", "--dir", &dir];
+    let flags = ["--maxmemory", "48mb", "--threads", "4", "--dir", &dir];
     let mut server = start_loaded(&flags);
     let mut client = server.connect();
     let mut rng = Rng::seeded(1);

@@ -11,6 +11,7 @@ use larder::store::value::digest::of_value;
 use larder::store::value::{Thresholds, rdb};
 
 use crate::support::client::{Client, encode};
+use crate::support::documents::noise;
 use crate::support::frame::Frame;
 use crate::support::server::{Server, SetOnDrop, wait_until};
 use crate::support::tool::{self, Finished};
@@ -59,9 +60,11 @@ pub fn larder_command(server: SocketAddr, words: &[&str]) -> Command {
 
 /// Runs commands in pipelines. None may fail.
 pub fn pipeline(client: &mut Client, commands: impl IntoIterator<Item = String>) {
-    let commands: Vec<Vec<u8>> =
-        commands.into_iter().map(|line| encode(&Vec::from_iter(line.split(' ')))).collect();
-    for batch in commands.chunks(1_000) {
+    run_requests(client, commands.into_iter().map(|line| encode(&Vec::from_iter(line.split(' ')))));
+}
+
+fn run_requests(client: &mut Client, requests: impl Iterator<Item = Vec<u8>>) {
+    for batch in Vec::from_iter(requests).chunks(1_000) {
         client.send_raw(&batch.concat());
         for reply in batch.iter().map(|_| client.receive()) {
             assert!(!reply.is_error(), "{reply}");
@@ -73,6 +76,14 @@ pub fn pipeline(client: &mut Client, commands: impl IntoIterator<Item = String>)
 pub fn fill_strings(client: &mut Client, keys: usize, letter: char) {
     let value = letter.to_string().repeat(100);
     pipeline(client, (0..keys).map(|number| format!("SET key:{number} {value}")));
+}
+
+/// As [`fill_strings`], with values that a full cache cannot compress.
+pub fn fill_with_noise(client: &mut Client, keys: usize) {
+    run_requests(
+        client,
+        (0..keys).map(|number| encode(&["SET", &format!("key:{number}"), &noise(number, 100)])),
+    );
 }
 
 /// Stores small and large values of every type that Redis 7.0 has in database 0, and a function.

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use crate::data::{
-    Contents, LARDER, assert_equal, contents, fill_all_types, fill_strings, info, larder, larder_command,
-    pipeline, rounds, wait_for_info, wait_for_writes, while_writing,
+    Contents, LARDER, assert_equal, contents, fill_all_types, fill_strings, fill_with_noise, info, larder,
+    larder_command, pipeline, rounds, wait_for_info, wait_for_writes, while_writing,
 };
 use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
@@ -254,7 +254,7 @@ fn a_url_selects_user_database_and_tls() {
 #[test]
 fn an_import_stops_if_the_target_is_too_small() {
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
-    fill_strings(&mut redis.connect(), 100_000, 'a');
+    fill_with_noise(&mut redis.connect(), 100_000);
     for policy in ["allkeys-lru", "noeviction"] {
         let server = Server::start(&["--maxmemory", "6mb", "--maxmemory-policy", policy]);
         let output = larder(server.address(), &["import", &url(redis.address()), "--cut-over"]);

@@ -5,12 +5,12 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use larder::base::rng::Rng;
 use tempfile::TempDir;
 
 use crate::data::LARDER;
 use crate::snapshots::directory;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use crate::support::documents::noise;
 use crate::support::tool;
 
 /// Keys of 1 KB. A node's disk has room for one snapshot of its share, but not for two.
@@ -49,9 +49,7 @@ impl Disks {
         cluster.program = Some(self.dir.path().join("larder").display().to_string());
         cluster.bootstrap(3);
         cluster.wait_ok();
-        let mut rng = Rng::seeded(1);
-        let mut value = || (0..1_000).map(|_| char::from(b'0' + rng.below(64) as u8)).collect();
-        cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), value())));
+        cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), noise(number, 1_000))));
         cluster
     }
 

@@ -126,7 +126,8 @@ fn a_replica_whose_link_has_failed_is_not_healthy() {
     let Some(source) = start_source() else { return };
     let replica = start_replica(&source, &["--maxmemory", "6mb"]);
     assert!(larder(replica.address(), &["healthcheck"]).status.success());
-    source.connect().check("DEBUG POPULATE 200 key 100000", "OK");
+    // Values of this length are never compressed.
+    source.connect().check("DEBUG POPULATE 100 key 200000", "OK");
     source.connect().check("DEBUG CHANGE-REPL-ID", "OK");
     source.connect().check("CLIENT KILL TYPE replica", "1");
     wait_until("the link fails", || !info(&mut replica.connect(), "master_link_error").is_empty());

@@ -10,7 +10,8 @@ use larder::base::rng::Rng;
 use tempfile::TempDir;
 
 use crate::data::{
-    assert_equal, contents, fill_all_types, fill_strings, info, pipeline, rounds, start_loaded, wait_for_info,
+    assert_equal, contents, fill_all_types, fill_strings, fill_with_noise, info, pipeline, rounds,
+    start_loaded, wait_for_info,
 };
 use crate::support::frame::Frame;
 use crate::support::server::{Server, reserve_port, wait_until};
@@ -282,7 +283,7 @@ fn a_load_drops_expired_keys_and_respects_maxmemory() {
     let (_dir, dir) = directory();
     let server = start_loaded(&["--dir", &dir]);
     let mut client = server.connect();
-    fill_strings(&mut client, 100_000, 'a');
+    fill_with_noise(&mut client, 100_000);
     wait_until("a key is saved before it expires", || {
         client.check("SET brief 1 PX 3000", "OK");
         client.check("SAVE", "OK");

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::data::rounds;
 use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
+use crate::support::documents::noise;
 use crate::support::nightly::{assert_within, is_nightly};
 use crate::support::server::steady;
 use crate::writers::{PORTS, Writers, is_ready};
@@ -37,7 +38,7 @@ fn start(replicas: &str) -> Cluster {
 }
 
 fn fill(cluster: &Cluster, keys: usize) {
-    cluster.fill((0..keys).map(|number| (format!("key:{number}"), "v".repeat(1_000))));
+    cluster.fill((0..keys).map(|number| (format!("key:{number}"), noise(number, 1_000))));
 }
 
 /// Stops the nodes together, runs `in_between`, starts them, and waits until the cluster has settled.

@@ -134,7 +134,7 @@ fn run(blocks: &[String], node_timeout_ms: u32) -> String {
     fs::create_dir_all(&programs).expect("a folder");
     symlink(LARDER, programs.join("larder")).expect("a link");
 
-    let server = Server::start(&["--compression", "auto"]);
+    let server = Server::start(&[]);
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
     let mut command = Command::new("timeout");
     // `timeout` also ends the nodes that the shell has started.

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::thread;
 
 use crate::support::client::{Client, encode};
+use crate::support::documents::noise;
 use crate::support::frame::Frame;
 use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
@@ -417,9 +418,8 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
     for kind in ["WRITE", "ALL"] {
         let server = Server::start(&["--threads", "2"]);
         let mut admin = server.connect();
-        let value = "v".repeat(1000);
         for number in 0..2000 {
-            admin.send(&["SET", &format!("k{number}"), &value]);
+            admin.send(&["SET", &format!("k{number}"), &noise(number, 1000)]);
         }
         for _ in 0..2000 {
             admin.reply();

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use larder::hub::events::{Event, EventKind};
 
+use crate::support::documents::noise;
 use crate::support::paths::LARDER;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
@@ -95,11 +96,10 @@ fn clients_that_are_cut_off_are_named() {
 fn the_eviction_of_young_keys_warns() {
     let server = Server::start(&["--maxmemory", "8mb"]);
     let mut client = server.connect();
-    let value = "v".repeat(10_000);
-    let mut keys = (0..).map(|number: u64| number.to_string());
+    let mut numbers = 0_usize..;
     wait_until("the log warns", || {
-        for key in keys.by_ref().take(50) {
-            client.cmd(&["SET", &key, &value]);
+        for number in numbers.by_ref().take(50) {
+            client.cmd(&["SET", &number.to_string(), &noise(number, 10_000)]);
         }
         server.output().contains("evicts young keys")
     });

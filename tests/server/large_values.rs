@@ -11,10 +11,6 @@ const MEGABYTE: usize = 1 << 20;
 /// The part of a request that [`begin_write`] sends. It is enough for an admission, and fits the buffers of a socket.
 const BEGINNING_BYTES: usize = 32 * 1024;
 
-fn start(flags: &[&str]) -> Server {
-    Server::start(&[&["--compression", "no"][..], flags].concat())
-}
-
 fn set_request(key: &str, value_bytes: usize) -> Vec<u8> {
     encode(&[b"SET".as_slice(), key.as_bytes(), &vec![b'x'; value_bytes]])
 }
@@ -64,14 +60,14 @@ fn page_faults(server: &Server) -> usize {
 
 #[test]
 fn eight_clients_write_values_of_31_megabytes() {
-    let server = start(&["--maxmemory", "1gb"]);
+    let server = Server::start(&["--maxmemory", "1gb"]);
     write_together(&server, &set_request("key", 31 * MEGABYTE), 8, 4);
     assert_no_client_was_evicted(&server);
 }
 
 #[test]
 fn a_value_above_the_limit_is_accepted() {
-    let server = start(&["--maxmemory", "64mb", "--maxmemory-clients", "2mb"]);
+    let server = Server::start(&["--maxmemory", "64mb", "--maxmemory-clients", "2mb"]);
     let mut client = server.connect();
     let value: Vec<u8> = (0..8 * MEGABYTE).map(|at| (at % 251) as u8).collect();
     let request = encode(&[b"SET".as_slice(), b"key", &value, b"EX", b"1000"]);
@@ -85,7 +81,7 @@ fn a_value_above_the_limit_is_accepted() {
 
 #[test]
 fn requests_with_several_large_values_do_not_block_each_other() {
-    let server = start(&["--maxmemory-clients", "4mb"]);
+    let server = Server::start(&["--maxmemory-clients", "4mb"]);
     let value = vec![b'x'; MEGABYTE];
     write_together(&server, &encode(&[b"MSET".as_slice(), b"a", &value, b"b", &value, b"c", &value]), 6, 3);
     assert_no_client_was_evicted(&server);
@@ -93,7 +89,7 @@ fn requests_with_several_large_values_do_not_block_each_other() {
 
 #[test]
 fn a_stalled_writer_loses_its_turn_and_may_still_finish() {
-    let server = start(&["--maxmemory-clients", "8mb"]);
+    let server = Server::start(&["--maxmemory-clients", "8mb"]);
     let request = set_request("key", 6 * MEGABYTE);
     let (mut stalled, _) = begin_write(&server, &request);
     write_together(&server, &request, 1, 1);
@@ -103,7 +99,7 @@ fn a_stalled_writer_loses_its_turn_and_may_still_finish() {
 
 #[test]
 fn writers_that_leave_or_are_killed_make_room() {
-    let server = start(&["--maxmemory-clients", "8mb"]);
+    let server = Server::start(&["--maxmemory-clients", "8mb"]);
     let request = set_request("key", 6 * MEGABYTE);
     let (admitted, _) = begin_write(&server, &request);
     let (mut killed, id) = begin_write(&server, &request);
@@ -116,7 +112,7 @@ fn writers_that_leave_or_are_killed_make_room() {
 
 #[test]
 fn a_waiting_writer_does_not_prevent_the_shutdown() {
-    let mut server = start(&["--maxmemory-clients", "8mb"]);
+    let mut server = Server::start(&["--maxmemory-clients", "8mb"]);
     let request = set_request("key", 6 * MEGABYTE);
     let _writers = [(); 3].map(|()| begin_write(&server, &request));
     assert!(server.terminate().success());
@@ -124,7 +120,7 @@ fn a_waiting_writer_does_not_prevent_the_shutdown() {
 
 #[test]
 fn an_admitted_length_evicts_no_key_and_no_client() {
-    let server = start(&["--maxmemory", "32mb"]);
+    let server = Server::start(&["--maxmemory", "32mb"]);
     let mut client = server.connect();
     client.check("SETRANGE kept 8000000 x", "8000001");
     let _writer = begin_write(&server, &set_request("key", 30 * MEGABYTE));
@@ -137,7 +133,7 @@ fn an_admitted_length_evicts_no_key_and_no_client() {
 fn overwritten_values_reuse_their_pages() {
     const WRITES: usize = 100;
     const PAGE_BYTES: usize = 4096;
-    let server = start(&["--maxmemory", "1gb", "--threads", "1"]);
+    let server = Server::start(&["--maxmemory", "1gb", "--threads", "1"]);
     for value_bytes in [MEGABYTE, 4 * MEGABYTE] {
         let request = set_request("key", value_bytes);
         write_together(&server, &request, 1, 4);

@@ -21,7 +21,7 @@ WAIT_SECONDS = 120
 SECONDS_BETWEEN_REPLACEMENTS = 5
 DEBUG = ["--enable-debug-command", "local"]
 # Redis does not evict by default, and some applications check that.
-LARDER_FLAGS = [*DEBUG, "--metrics-port", 0, "--maxmemory", "1gb", "--maxmemory-policy", "noeviction"]
+LARDER_FLAGS = [*DEBUG, "--metrics-port", 0, "--maxmemory-policy", "noeviction"]
 # A node that is slow on a busy machine must not fail over.
 PATIENT = ["--cluster-node-timeout", 30_000, "--cluster-linger", 0]
 

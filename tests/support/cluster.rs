@@ -5,19 +5,21 @@
 //! defaults. Dropping the cluster ends its processes.
 //!
 //! The nodes are patient, so that a busy machine does not look like a failure, and they do not linger. A test whose
-//! subject needs the product's times passes [`SHORT_TIMEOUT`] or [`LINGER`].
+//! subject needs the product's times passes [`SHORT_TIMEOUT`] or [`LINGER`]. All other settings are the defaults.
+//! Those of `threads` and `maxmemory` follow the machine, so a test that depends on one of them sets it.
 
 use super::client::Client;
 pub use super::cluster_client::ClusterClient;
 use super::frame::Frame;
 use super::namespaces::Network;
 use super::paths::LARDER;
+use super::port::LoopbackNet;
 use larder::base::slot::{SLOT_COUNT, slot_of};
 use std::collections::{HashMap, HashSet};
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -69,32 +71,6 @@ pub struct Cluster {
     is_redis: bool,
     /// New connections authenticate with it.
     pub password: Option<String>,
-}
-
-/// The addresses 127.A.B.N, reserved among all processes for as long as this value exists.
-struct LoopbackNet {
-    a: u8,
-    b: u8,
-    _reservation: TcpListener,
-}
-
-impl LoopbackNet {
-    fn reserve() -> LoopbackNet {
-        // Each process begins elsewhere, so that it does not meet nodes that a killed test has left behind.
-        let first = std::process::id().wrapping_mul(8);
-        for number in (0..1_000).map(|offset| first.wrapping_add(offset)) {
-            let a = 16 + (number / 256 % 224) as u8;
-            let b = number as u8;
-            if let Ok(listener) = TcpListener::bind((Ipv4Addr::new(127, a, b, 254), PEER_PORT)) {
-                return LoopbackNet { a, b, _reservation: listener };
-            }
-        }
-        panic!("cannot listen on 127.A.B.254:{PEER_PORT}; does a server listen there on all addresses?");
-    }
-
-    fn address(&self, host: usize) -> Ipv4Addr {
-        Ipv4Addr::new(127, self.a, self.b, host as u8)
-    }
 }
 
 /// Clocks that differ from node to node. [`Cluster::program`] must read the time through the C library.
@@ -296,7 +272,6 @@ impl Cluster {
             .args(["--bind", &node.ip.to_string(), "--port", &PORT.to_string()])
             .args(["--metrics-port", if self.network.is_some() { METRICS_PORT } else { "0" }])
             .args(["--cluster-enabled", "yes", "--cluster-bootstrap-expect", &expect.to_string()])
-            .args(["--threads", "1", "--maxmemory", "256mb"])
             .args(super::compression::flags(&self.flags))
             // Only clients that poll the slot table need it.
             .args(["--cluster-join-delay", "0"])

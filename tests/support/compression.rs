@@ -1,8 +1,7 @@
-//! The compression of the servers that the harnesses start.
+//! Other modes of compression than the default.
 //!
-//! Many tests fill a cache with one repeated letter, and expect evictions or certain sizes. So compression is off, unless
-//! a test sets one of its two parameters. With `LARDER_TEST_COMPRESS=1`, these servers compress every string instead, and
-//! change the dictionary often.
+//! With `LARDER_TEST_COMPRESS=1`, the servers of the harnesses compress every string and change the dictionary often, unless
+//! a test sets one of the two parameters.
 
 use larder::config::{Config, param};
 use larder::hub::Hub;
@@ -21,14 +20,10 @@ pub fn is_forced() -> bool {
     env::var("LARDER_TEST_COMPRESS").is_ok_and(|value| value == "1")
 }
 
-fn of_this_run() -> Flag {
-    if is_forced() { ALWAYS } else { NEVER }
-}
-
 /// The flags that a harness adds to those of a test.
 pub fn flags(of_test: &[impl AsRef<str>]) -> Vec<&'static str> {
     let is_chosen = of_test.iter().any(|flag| [NEVER[0], ALWAYS[0]].contains(&flag.as_ref()));
-    if is_chosen { Vec::new() } else { of_this_run().to_vec() }
+    if is_forced() && !is_chosen { ALWAYS.to_vec() } else { Vec::new() }
 }
 
 /// As [`flags`], for a server in this process.
@@ -37,7 +32,7 @@ pub fn configure(config: Config) -> Config {
         let parameter = parameter_of(flag);
         parameter.print(&config) != parameter.default
     });
-    if is_chosen { config } else { with(config, of_this_run()) }
+    if is_forced() && !is_chosen { with(config, ALWAYS) } else { config }
 }
 
 /// Applies a flag to a configuration.

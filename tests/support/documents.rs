@@ -1,4 +1,5 @@
-//! Values that resemble those of applications, for the tests of compression. A number determines a key and its value.
+//! Values that resemble those of applications, for the tests of compression, and [`noise`] for those that must fill a cache.
+//! A number determines a key and its value.
 
 use super::client::{Client, encode};
 use super::frame::Frame;
@@ -8,8 +9,8 @@ use std::ops::Range;
 
 /// A `maxmemory` that few documents fill.
 pub const SMALL_LIMIT_BYTES: usize = 8 << 20;
-/// Flags of a server with that limit and the product's default compression.
-pub const SMALL_SERVER: &[&str] = &["--maxmemory", "8mb", "--threads", "2", "--compression", "auto"];
+/// Flags of a server with that limit.
+pub const SMALL_SERVER: &[&str] = &["--maxmemory", "8mb", "--threads", "2"];
 /// A number of documents that is enough for a training. They take a third of the small limit.
 pub const FEW: usize = 4_000;
 /// More documents than the small limit can hold.
@@ -160,6 +161,21 @@ pub fn session(number: usize, token: &str) -> String {
          \"max_age\":86400}},\"second_factor\":\"not_enrolled\",\"preferences\":{{\"theme\":\"system\",\
          \"reduced_motion\":false,\"accepts_analytics\":false}},\"flash_messages\":[]}}"
     )
+}
+
+/// A value that stays as long as it is, with any dictionary. Each key needs its own `number`, or the dictionary would learn the value.
+///
+/// Its characters are random ASCII, with spaces and line ends, so it does not fit into a command line. They could shrink by an
+/// eighth at most, and the server compresses only strings that shrink by more.
+pub fn noise(number: usize, length: usize) -> String {
+    const ASCII_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
+    let mut rng = Rng::seeded(Rng::seeded(number as u64).next_u64());
+    let mut bytes = Vec::with_capacity(length.next_multiple_of(size_of::<u64>()));
+    while bytes.len() < length {
+        bytes.extend_from_slice(&(rng.next_u64() & ASCII_BITS).to_le_bytes());
+    }
+    bytes.truncate(length);
+    String::from_utf8(bytes).expect("ASCII")
 }
 
 /// A field of INFO.

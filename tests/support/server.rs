@@ -32,8 +32,8 @@ pub struct Server {
 
 impl Server {
     /// Starts the server under test (`LARDER_TEST_SERVER`, else our own binary) with these flags, and waits
-    /// until it answers. Panics with the server's output if it does not start. The harness chooses the [`compression`],
-    /// unless the flags do.
+    /// until it answers. Panics with the server's output if it does not start. All other settings are the defaults,
+    /// except for the ports and `enable-debug-command`.
     #[track_caller]
     pub fn start(flags: &[&str]) -> Server {
         let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| LARDER.to_owned());
@@ -46,7 +46,7 @@ impl Server {
     }
 
     /// As [`start`](Self::start), with a program that accepts `--port` and the flags of redis-server.
-    /// Its compression stays the default.
+    /// The variables that force [`compression`] or the [`flash`] tier have no effect on it.
     #[track_caller]
     pub fn start_program(program: &str, flags: &[&str]) -> Server {
         let started = try_start(program, flags);

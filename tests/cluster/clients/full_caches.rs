@@ -3,6 +3,7 @@
 
 use crate::callers::under_load;
 use crate::support::cluster::{Cluster, LINGER};
+use crate::support::documents::noise;
 use crate::support::http;
 use crate::support::server::steady;
 
@@ -16,7 +17,8 @@ fn restart_full_nodes(flags: &[&str], restart: impl FnOnce(&mut Cluster)) {
     let common = ["--metrics-bind", "{ip}", "--metrics-port", &port, "--maxmemory", "24mb"];
     let mut cluster = Cluster::start(3, &[LINGER, &common, flags].concat());
     cluster.wait_ok();
-    cluster.fill((0..WRITTEN_KEYS).map(|number| (format!("other:{number}"), "v".repeat(16 << (number % 7)))));
+    cluster
+        .fill((0..WRITTEN_KEYS).map(|number| (format!("other:{number}"), noise(number, 16 << (number % 7)))));
     under_load(cluster.address(0), || {
         let keys = steady("the number of keys", || cluster.key_count());
         assert!((keys as usize) < WRITTEN_KEYS, "all {keys} keys fit");
@@ -34,6 +36,7 @@ fn by_hand() {
 
 /// Each node returns at a new address with its volume, and the next one stops as soon as it is ready.
 #[test]
+#[ignore = "nightly: keeps a core busy for a minute"]
 fn as_a_stateful_set_does() {
     restart_full_nodes(&["--dir", "{dir}"], |cluster| {
         for number in 0..3 {

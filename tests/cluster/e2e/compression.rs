@@ -49,7 +49,7 @@ fn compare_copies(cluster: &Cluster, written: usize) {
 
 #[test]
 fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
-    let own = ["--maxmemory", "8mb", "--compression", "auto", "--dir", "{dir}"];
+    let own = ["--maxmemory", "8mb", "--dir", "{dir}"];
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &own].concat());
     cluster.wait_ok();
     let written = fill(&cluster);

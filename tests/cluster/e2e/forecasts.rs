@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use crate::health::larder;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use crate::support::documents::noise;
 use crate::support::http;
 use crate::support::overview::overview_when;
 
@@ -16,8 +17,8 @@ fn readiness(cluster: &Cluster, number: usize) -> String {
     http::get(SocketAddr::new(cluster.address(number).ip(), 9121), "/readyz").unwrap_or_default().1
 }
 
-fn fill(cluster: &Cluster, keys: usize, value: &str) {
-    cluster.fill((0..keys).map(|number| (format!("key:{number}"), value.to_owned())));
+fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) {
+    cluster.fill((0..keys).map(|number| (format!("key:{number}"), noise(number, value_bytes))));
 }
 
 /// Runs a command at a node, which must fail with these parts in its reason.
@@ -77,7 +78,7 @@ fn a_replacement_is_complete_only_when_the_new_node_votes() {
 fn the_only_node_without_a_directory_is_upgraded_only_by_force() {
     let cluster = Cluster::start(1, &[]);
     cluster.wait_ok();
-    fill(&cluster, 100, "value");
+    fill(&cluster, 100, 5);
     let mut client = cluster.connect(0);
     client.check("ACL SETUSER ann on >password", "OK");
     refused(&cluster, 0, &["upgrade"], &["100 keys would be lost", "users and rules", "or use --force"]);
@@ -90,7 +91,7 @@ fn the_only_node_without_a_directory_is_upgraded_only_by_force() {
 fn a_full_node_without_a_directory_is_not_upgraded() {
     let cluster = Cluster::start(3, &["--maxmemory", "16mb", "--cluster-replicas", "0"]);
     cluster.wait_ok();
-    fill(&cluster, 6_000, &"v".repeat(10_000));
+    fill(&cluster, 6_000, 10_000);
     cluster.wait("gossip reports that the other nodes are full", || {
         cluster.info(0, "cluster_drain_free_bytes").parse().is_ok_and(|bytes: u64| bytes < 2 << 20)
     });
@@ -108,7 +109,7 @@ fn a_full_node_without_a_directory_is_not_upgraded() {
 fn an_upgrade_succeeds_only_with_a_complete_drain_and_a_ready_node() {
     let cluster = Cluster::start(2, &[METRICS, &["--cluster-replicas", "0"]].concat());
     cluster.wait_ok();
-    fill(&cluster, 300, "value");
+    fill(&cluster, 300, 5);
     let assert_all_keys = || {
         let mut client = cluster.client();
         let found: i64 =
@@ -137,7 +138,7 @@ fn a_node_that_is_away_is_not_forgotten_with_its_keys_and_keeps_its_vote() {
     let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "3600"];
     let mut cluster = Cluster::start(3, &flags);
     cluster.wait_ok();
-    fill(&cluster, 300, "value");
+    fill(&cluster, 300, 5);
     let away = (cluster.leader() + 1) % 3;
     let other = (away + 1) % 3;
     let id = cluster.id(away);

@@ -340,7 +340,7 @@ fn a_node_joins_only_the_cluster_with_its_name_and_secret() {
 /// A node's weight follows CONFIG SET maxmemory.
 #[test]
 fn slot_shares_follow_maxmemory() {
-    let cluster = Cluster::start(2, &[]);
+    let cluster = Cluster::start(2, &["--maxmemory", "256mb"]);
     cluster.wait_ok();
     let slots = |number: usize| cluster.info(number, "cluster_slots_owned");
     assert_eq!((slots(0), slots(1)), ("8192".to_owned(), "8192".to_owned()));

@@ -26,7 +26,7 @@ fn row<'a>(seen: &'a Overview, cluster: &Cluster, number: usize) -> &'a NodeRow 
 
 #[test]
 fn each_node_and_the_gateway_show_the_whole_cluster() {
-    let cluster = start(&[]);
+    let cluster = start(&["--maxmemory", "256mb"]);
     let mut gateway = Client::connect(SocketAddr::new(cluster.address(0).ip(), 6380)).expect("the gateway");
     gateway.check_all("SELECT 3 => OK\nSET other v => OK");
     for client in &mut [gateway, cluster.connect(1), cluster.connect(2)] {

@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::health::{PORTS, gateway, larder, status_json};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
+use crate::support::documents::noise;
 
 /// Moves database 1 to a node, and waits for the end of the move.
 #[track_caller]
@@ -86,11 +87,10 @@ fn a_database_moves_to_a_full_node_at_once() {
     let cluster = Cluster::start(2, &[PORTS, &["--maxmemory", "16mb", "--cluster-replicas", "0"]].concat());
     cluster.wait_ok();
     let mut client = Client::connect(gateway(&cluster, 0)).expect("a gateway");
-    let value = "x".repeat(50_000);
     for (database, keys) in [(0, 900), (1, 20)] {
         client.check(&format!("SELECT {database}"), "OK");
         for number in 0..keys {
-            assert!(!client.cmd(&["SET", &format!("key:{number}"), &value]).is_error());
+            assert!(!client.cmd(&["SET", &format!("key:{number}"), &noise(number, 50_000)]).is_error());
         }
     }
     for number in [0, 1] {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
+use crate::support::documents::noise;
 use crate::support::frame::Frame;
 use crate::support::http;
 use crate::support::server::SetOnDrop;
@@ -244,9 +245,9 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     const BATCH_KEYS: usize = 1_000;
     let mut cluster = Cluster::start(3, &["--maxmemory", "16mb"]);
     cluster.wait_ok();
-    let value = "v".repeat(2_000);
-    let write = |cluster: &Cluster, name: &str, count: usize| {
-        cluster.fill((0..count).map(|number| (format!("{name}:{number}"), value.clone())));
+    let mut values = (0..).map(|number| noise(number, 2_000));
+    let mut write = |cluster: &Cluster, name: &str, count: usize| {
+        cluster.fill((0..count).map(|number| format!("{name}:{number}")).zip(&mut values));
     };
     let count_hot = |cluster: &Cluster, command: &str| {
         let mut client = cluster.client();
@@ -264,7 +265,7 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     let kept = cluster.key_count();
     // Slots may still move, so these writes follow redirects.
     let mut client = cluster.client();
-    for number in 0..8 * BATCH_KEYS {
+    for (number, value) in values.take(8 * BATCH_KEYS).enumerate() {
         assert_eq!(client.cmd(&["SET", &format!("after:{number}"), &value]).text(), "OK");
     }
     assert!(cluster.key_count() < kept + 4 * BATCH_KEYS as i64, "most of these writes have evicted a key");

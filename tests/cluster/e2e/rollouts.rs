@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Instant;
 
+use larder::base::slot::SLOT_COUNT;
+
 use crate::support::cluster::Cluster;
+use crate::support::documents::noise;
 use crate::support::http;
 use crate::support::paths::LARDER;
 use crate::support::server::steady;
@@ -38,13 +41,15 @@ fn a_node_is_ready_with_its_share() {
     let status = larder(&cluster, joined, &["status"]).stdout;
     let row = |part: &str| status.lines().rfind(|line| line.contains(part)).unwrap_or_default().split("  ");
     let cells = |part: &str| row(part).map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>();
-    let names = cells("address");
-    let own = cells(&cluster.address(joined).to_string());
     // Empty cells are left out, so the columns are counted from the right.
-    assert!(names.ends_with(&["copies", "id"]), "{status}");
-    let copies = own.iter().rev().nth(1).expect("a row of the new node");
-    // Its own share of the copies may come later, because each slot has its replica already.
-    assert!(copies.replace(',', "").parse::<usize>().is_ok(), "{status}");
+    assert!(cells("address").ends_with(&["copies", "id"]), "{status}");
+    let copies = |number: usize| {
+        let cell = cells(&cluster.address(number).to_string()).into_iter().rev().nth(1);
+        cell.and_then(|cell| cell.replace(',', "").parse::<usize>().ok())
+            .unwrap_or_else(|| panic!("{status}"))
+    };
+    // Each slot has a replica, and has two while that moves. The new node may get its own share of them later.
+    assert!(copies(0) + copies(1) + copies(joined) >= SLOT_COUNT, "{status}");
     assert!(status.contains("1 of each slot, 0 slots have fewer in sync"), "{status}");
 
     // All slots of a leaving node are about to arrive at the others, which stay ready.
@@ -71,9 +76,8 @@ fn larder(cluster: &Cluster, number: usize, words: &[&str]) -> Finished {
 fn a_drain_says_what_will_not_fit() {
     let mut cluster = Cluster::start(3, &["--maxmemory", "16mb", "--cluster-replicas", "0"]);
     cluster.wait_ok();
-    let value = "v".repeat(10_000);
     let fill = |numbers: std::ops::Range<usize>| {
-        cluster.fill(numbers.map(|number| (format!("key:{number}"), value.clone())));
+        cluster.fill(numbers.map(|number| (format!("key:{number}"), noise(number, 10_000))));
     };
     fill(0..1_500);
     let status = || larder(&cluster, 1, &["status"]).stdout;
@@ -116,7 +120,7 @@ fn replace_full_nodes(count: usize, flags: &[&str]) {
     let mut cluster = Cluster::start(count, &[&common, flags].concat());
     cluster.wait_ok();
     let written = 50_000 * count;
-    cluster.fill((0..written).map(|number| (format!("key:{number}"), "v".repeat(16 << (number % 7)))));
+    cluster.fill((0..written).map(|number| (format!("key:{number}"), noise(number, 16 << (number % 7)))));
     // The nodes evict for each other a little longer than the writes last.
     let keys = steady("the number of keys", || cluster.key_count());
     assert!((written / 2..written * 9 / 10).contains(&(keys as usize)), "{keys} of {written} keys fit");

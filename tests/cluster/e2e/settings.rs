@@ -5,6 +5,7 @@ use std::fs;
 use crate::health::{PORTS, gateway, larder};
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use crate::support::documents::noise;
 
 /// A library with one function of the same name, which returns `result`.
 fn library(name: &str, result: usize) -> String {
@@ -220,6 +221,7 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
 #[test]
 fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
     const JOBS: usize = 30;
+    const VALUE_BYTES: usize = 50_000;
     let flags = [PORTS, &["--dir", "{dir}", "--maxmemory", "8mb"]].concat();
     let mut cluster = Cluster::start(3, &flags);
     cluster.wait_ok();
@@ -234,12 +236,13 @@ fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
         ",
     );
     let rules = client.line("PREFIX LIST").to_string();
-    let value = "v".repeat(50_000);
     for number in 0..JOBS {
+        let value = noise(number, VALUE_BYTES);
         // The reply to a write with a condition waits for the replica.
         assert_eq!(client.cmd(&["SET", &format!("job:{number}"), &value, "NX"]).to_string(), "OK");
     }
     for number in 0..400 {
+        let value = noise(JOBS + number, VALUE_BYTES);
         assert_eq!(client.cmd(&["SET", &format!("page:{number}"), &value]).to_string(), "OK");
     }
     let pinned_bytes = |number| {
@@ -248,7 +251,7 @@ fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
         field.and_then(|bytes| bytes.parse::<usize>().ok()).expect("a number")
     };
     cluster.wait("primaries and replicas count the jobs", || {
-        (0..3).map(pinned_bytes).sum::<usize>() >= 2 * JOBS * value.len()
+        (0..3).map(pinned_bytes).sum::<usize>() >= 2 * JOBS * VALUE_BYTES
     });
     cluster.wait("the rules are saved", || {
         fs::read_to_string(cluster.dir(2).join("prefix.rules"))

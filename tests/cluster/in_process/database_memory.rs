@@ -8,6 +8,7 @@ use larder::cluster::slot_set::SlotSet;
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
 
+use crate::support::compression;
 use crate::support::embedded::EmbeddedServer;
 
 const LIMIT_BYTES: u64 = 8 << 20;
@@ -24,7 +25,8 @@ fn node(policy: &str) -> EmbeddedServer {
 fn node_with_rules(policy: &str, rules: &str) -> EmbeddedServer {
     let prefix_rule = parse_lines(rules).expect("valid rules");
     let config = Config { cluster_enabled: true, threads: 1, prefix_rule, ..Config::default() };
-    let node = EmbeddedServer::with_manual_clock(config);
+    // The tests check exact shares, and an embedded server does not repeat a write that has to wait for a dictionary.
+    let node = EmbeddedServer::with_manual_clock(compression::with(config, compression::NEVER));
     node.hub.cluster.router.serve(&SlotSet::all());
     node.hub.cluster.router.extend_lease(u64::MAX - 1);
     node.hub.config.set(&[(b"maxmemory-policy", policy.as_bytes())]).expect("a valid policy");

@@ -32,6 +32,7 @@ const KEYS: usize = 2_000;
 
 /// The state of a cluster node with a manual clock.
 pub fn hub() -> Arc<Hub> {
+    // The thread of the test is the only worker.
     let config = Config { cluster_enabled: true, threads: 1, ..Config::default() };
     let store = ConfigStore::new(compression::configure(config), None);
     app::build_with(Arc::new(store), Clock::manual(NOW_MS), Rng::seeded(1))

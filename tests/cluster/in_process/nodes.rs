@@ -231,6 +231,8 @@ fn start(number: u8, with_gateway: bool) -> (Node, SocketAddr) {
 
 fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
     let port_text = port.to_string();
+    // Each worker of a gateway has its own links, and the fake nodes of its tests expect those of one. 0 is the default.
+    let threads = if gateway == 0 { "0" } else { "1" };
     let gateway = gateway.to_string();
     let settings = [
         Setting::flag("cluster-enabled", "yes"),
@@ -238,7 +240,7 @@ fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
         Setting::flag("gateway-port", &gateway),
         Setting::flag("bind", "127.0.0.1"),
         Setting::flag("metrics-port", "0"),
-        Setting::flag("threads", "1"),
+        Setting::flag("threads", threads),
         Setting::flag("enable-debug-command", "yes"),
     ];
     let config = sources::configure(&settings, Dialect::Larder)?.config;

@@ -43,6 +43,7 @@ use tokio::time::{sleep, timeout};
 use crate::migration_target::copy_slot;
 use crate::nodes;
 use crate::support::compression;
+use crate::support::documents::noise;
 use crate::support::server::{reserve_port, wait_until};
 
 pub const LIMIT: Duration = Duration::from_secs(30);
@@ -616,11 +617,10 @@ fn a_full_replica_can_resync_its_outdated_copies() {
     copied.change(&TableChange::SetReplicas(1));
     ownership.set_planned_copies(&copied.table, &slots);
     let mut client = copied.primary.connect(false);
-    let value = "v".repeat(1_000);
     let keys =
         (0..).map(|number| format!("key{number}")).filter(|key| slots.contains(slot_of(key.as_bytes())));
-    for key in keys.take(10_000) {
-        assert_eq!(client.cmd(&["SET", &key, &value]).text(), "OK");
+    for (number, key) in keys.take(10_000).enumerate() {
+        assert_eq!(client.cmd(&["SET", &key, &noise(number, 1_000)]).text(), "OK");
     }
     for slot in slots.iter() {
         copy_slot(copied.primary.id, &hubs[0], &hubs[1], &ownership, slot);

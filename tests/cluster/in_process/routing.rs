@@ -374,7 +374,8 @@ fn try_in_gap<W: AsRef<[u8]>>(
 #[test]
 fn a_write_checks_slot_ownership_again_after_eviction() {
     let mut node = Node::serving();
-    node.assert_reply(&["CONFIG", "SET", "maxmemory", "8mb"], "+OK\r\n");
+    // A write that waits for a dictionary has no reply either, which would hide the cause that this test looks for.
+    node.assert_reply(&["CONFIG", "SET", "maxmemory", "8mb", "compression", "no"], "+OK\r\n");
     let mine = node.key_of(1);
     let shard = |key: &str| node.hub.keyspace.shard_map().key(key.as_bytes()).shard;
     let own = shard(&mine);

@@ -396,9 +396,11 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     if plan.is_small {
         let maxmemory = param::find("maxmemory").ok_or("there is such a parameter")?;
         maxmemory.assign(&mut config, FULL_MAXMEMORY).map_err(|error| error.0)?;
+        // A full node would train a dictionary in another thread, and a seed could not repeat that.
+        config = compression::with(config, compression::NEVER);
+    } else if plan.compresses {
+        config = compression::with(config, compression::ALWAYS);
     }
-    let flag = if plan.compresses { compression::ALWAYS } else { compression::NEVER };
-    let config = compression::with(config, flag);
     let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
     if plan.spills && plan.number % 4 != 2 {
         // The file outlives its name, so a directory of its own can go at once.

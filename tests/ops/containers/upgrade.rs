@@ -8,6 +8,7 @@ use super::support::pages;
 use super::support::paths::in_repository;
 use super::support::server::steady;
 use super::support::tool::{self, Finished};
+use crate::support::documents::noise;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -40,9 +41,7 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
     assert!(text.contains(SEEDS));
     let text = text.replace(
         SEEDS,
-        &format!(
-            "  LARDER_MAXMEMORY: ${{MAXMEMORY}}\n  LARDER_COMPRESSION: \"no\"\n  LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"
-        ),
+        &format!("  LARDER_MAXMEMORY: ${{MAXMEMORY}}\n  LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"),
     );
     fs::write(file, text).expect("written");
 
@@ -51,9 +50,8 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
     let first = addresses(&project);
     project.wait("three nodes form one cluster", || form_one_cluster(&first));
     let mut client = ClusterClient::new(first);
-    let value = "v".repeat(10_000);
     for number in 0..6_000 {
-        client.cmd(&["SET", &format!("key:{number}"), &value]);
+        client.cmd(&["SET", &format!("key:{number}"), &noise(number, 10_000)]);
     }
     project
 }

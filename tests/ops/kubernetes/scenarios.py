@@ -46,6 +46,11 @@ def wait(what, condition):
         time.sleep(1)
 
 
+def noise(number, length):
+    """Random ASCII, which shrinks too little for the server to compress it."""
+    return random.Random(number).randbytes(length).translate(bytes(range(128)) * 2).decode()
+
+
 class Release:
     """A release of the chart, and the keys that it must have."""
 
@@ -96,7 +101,7 @@ class Release:
     def fill(self, value_bytes):
         client = self.connect()
         for start in range(0, KEYS, 100):
-            entries = {f"key:{number}": str(number).ljust(value_bytes) for number in range(start, start + 100)}
+            entries = {f"key:{number}": noise(number, value_bytes) for number in range(start, start + 100)}
             client.mset(entries)
             self.expected |= entries
 
@@ -201,7 +206,7 @@ def secured():
             "tls": {"existingSecret": "certificates", "clientCertificates": True},
             "users": {"acl": [f"user shop on #{hashlib.sha256(b'hush').hexdigest()} ~cart:* +@all"]},
             "rules": ["cart: EVICT no"],
-            "config": {"maxmemory": "32mb", "compression": "no"},
+            "config": {"maxmemory": "32mb"},
         }
         tls = {"ssl_ca_certs": f"{folder}/ca.crt", "ssl_certfile": f"{folder}/tls.crt", "ssl_keyfile": f"{folder}/tls.key"}
         release = Release("larder-secured", values, ssl=True, ssl_check_hostname=False, **tls)

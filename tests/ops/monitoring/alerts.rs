@@ -6,6 +6,7 @@ use super::support::client::{Client, encode};
 use super::support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
 use super::support::namespaces::{self, Network};
 use super::support::{http, tool};
+use crate::support::documents::noise;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
@@ -229,7 +230,6 @@ fn flood(cluster: &Cluster, number: usize, background: &mut Background) {
     client.cmd(&["SET", &tag, "here"]);
     let floods_at = Instant::now() + Duration::from_secs(8);
     let mut turn = 0;
-    let value = "x".repeat(100_000);
     background.repeat(move || {
         if Instant::now() < floods_at {
             client.cmd(&["GET", &tag]);
@@ -239,7 +239,7 @@ fn flood(cluster: &Cluster, number: usize, background: &mut Background) {
             set(&mut client, "maxmemory", "8mb");
         }
         turn += 1;
-        client.cmd(&["SET", &format!("{tag}:{turn}"), &value]);
+        client.cmd(&["SET", &format!("{tag}:{turn}"), &noise(turn, 100_000)]);
         client.cmd(&["GET", &format!("{tag}:none")]);
     });
 }
@@ -290,7 +290,9 @@ fn alerts_for_overloaded_nodes_fire() {
     // Equal weights: the shares of slots would follow `maxmemory`, which the load below changes, and the slots of
     // an overloaded node would migrate away. No replicas: the keys of one overloaded node would fill another one.
     let steady = ["--cluster-weight", "1", "--cluster-replicas", "0"];
-    let mut cluster = Cluster::start(3, &[&flags()[..], &steady, LONG_TIMEOUT].concat());
+    // The load is made to overwhelm nodes of this size.
+    let small = ["--threads", "1", "--maxmemory", "256mb"];
+    let mut cluster = Cluster::start(3, &[&flags()[..], &steady, &small, LONG_TIMEOUT].concat());
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     // The load below needs slots that stay on their nodes.
@@ -589,9 +591,8 @@ fn the_alert_for_missing_replicas_fires() {
     cluster.wait_ok();
     // Full nodes have no room for copies.
     let mut client = cluster.client();
-    let value = "x".repeat(100_000);
     for number in 0..500 {
-        client.cmd(&["SET", &format!("key:{number}"), &value]);
+        client.cmd(&["SET", &format!("key:{number}"), &noise(number, 100_000)]);
     }
     cluster.connect(0).check("CLUSTER SET-REPLICAS 1", "OK");
     prometheus.watch(&ips(&cluster));
@@ -610,9 +611,8 @@ fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
     let mut client =
         Client::connect(SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT)).expect("a gateway");
     client.check("SELECT 1", "OK");
-    let value = "x".repeat(100_000);
     for number in 0..280 {
-        assert!(!client.cmd(&["SET", &format!("job:{number}"), &value]).is_error());
+        assert!(!client.cmd(&["SET", &format!("job:{number}"), &noise(number, 100_000)]).is_error());
     }
     prometheus.watch(&ips(&cluster));
     prometheus.wait_for_alerts(OUTGROWN);

@@ -16,8 +16,7 @@ use std::process::Command;
 pub const PAGE: &str = "docs/guides/caching.md";
 const GATEWAY_PORT: u16 = 6380;
 /// The flags that the guide recommends.
-const FLAGS: &[&str] =
-    &["--guard", "yes", "--prefix-rule", "page: REFRESH yes JITTER 10", "--compression", "auto"];
+const FLAGS: &[&str] = &["--guard", "yes", "--prefix-rule", "page: REFRESH yes JITTER 10"];
 
 fn examples(language: &str) -> String {
     blocks(&read(PAGE), language).join("\n")

@@ -46,6 +46,7 @@ fn write(server: &Server, writer: usize, lengths: &Range<f64>, total_bytes: usiz
 
 fn check_peak(megabytes: usize, threads: &str, lengths: &Range<f64>) {
     let maxmemory = format!("{megabytes}mb");
+    // The bound is for the pages that writes free, without the buffers of a training.
     let server = &Server::start(&["--maxmemory", &maxmemory, "--threads", threads, "--compression", "no"]);
     let empty_bytes = status_bytes(server.pid(), "RssAnon:");
     let limit_bytes = megabytes * MEGABYTE;

@@ -1,6 +1,7 @@
 //! Transactions and scripts fail at a hard bound through their own writes, and never because others have filled the memory.
 
 use crate::support::client::Client;
+use crate::support::compression::NEVER;
 use crate::support::server::Server;
 
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
@@ -8,6 +9,11 @@ const PINNED: &str = "-OOM command not allowed when keys with EVICT no use more 
 /// Begins with a write that needs no memory, and then sets as many keys of 100 KB as `ARGV[1]` says.
 const WRITER: &str = "redis.call('DEL', 'other') for number = 1, ARGV[1] do \
     redis.call('SET', KEYS[1] .. number, ('x'):rep(100000)) end return 'done'";
+
+/// A server for [`WRITER`]. The bounds count its values in full, and a script can hardly make values that do not shrink.
+fn start_uncompressed(flags: &[&str]) -> Server {
+    Server::start(&[&["--maxmemory", "32mb"], &NEVER[..], flags].concat())
+}
 
 fn info(client: &mut Client, field: &str) -> usize {
     let text = client.line("INFO memory").text();
@@ -21,7 +27,7 @@ fn write(client: &mut Client, prefix: &str, keys: usize) -> String {
 
 #[test]
 fn results_count_towards_the_pinned_share_in_transactions_and_scripts() {
-    let server = Server::start(&["--maxmemory", "32mb", "--prefix-rule", "q: EVICT no"]);
+    let server = start_uncompressed(&["--prefix-rule", "q: EVICT no"]);
     let mut client = server.connect();
     client.check_all("SETRANGE q:first 9999999 x => 10000000\nSETRANGE page 6999999 x => 7000000");
     let writes = ["SETRANGE q:k 7000000 x", "SETBIT q:k 56000000 1", "BITOP NOT q:k page", "COPY page q:k"];
@@ -45,7 +51,7 @@ fn results_count_towards_the_pinned_share_in_transactions_and_scripts() {
 
 #[test]
 fn a_script_in_a_full_cache_may_add_a_quarter() {
-    let server = Server::start(&["--maxmemory", "32mb"]);
+    let server = start_uncompressed(&[]);
     let mut client = server.connect();
     for run in 0..20 {
         assert_eq!(
@@ -60,7 +66,7 @@ fn a_script_in_a_full_cache_may_add_a_quarter() {
 
 #[test]
 fn without_eviction_small_scripts_end_or_do_not_begin() {
-    let server = Server::start(&["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"]);
+    let server = start_uncompressed(&["--maxmemory-policy", "noeviction"]);
     let mut client = server.connect();
     // The ceiling is 40 MB. The string has 28 MB, and the transaction would add 13 MB.
     client.check("SETRANGE large 29360127 x", "29360128");

@@ -177,7 +177,8 @@ fn tag(cluster: &Cluster) -> String {
 fn start_cluster(replicas: &str) -> Cluster {
     let port = GATEWAY_PORT.to_string();
     let flags = ["--maxmemory", MAXMEMORY, "--gateway-port", &port, "--cluster-replicas", replicas];
-    let cluster = Cluster::start(2, &flags);
+    // With one worker, the quiet client shares its links with the hostile ones.
+    let cluster = Cluster::start(2, &[&flags[..], &["--threads", "1"]].concat());
     cluster.wait_ok();
     cluster
 }

@@ -149,8 +149,9 @@ fn a_read_does_not_bring_back_a_value_that_was_deleted_during_it() {
     wait_until_reading(&mut client);
     client.line("DEL key:0");
     client.check_all("SET key:1 new => OK\nDEBUG FLASH-FAULT NONE => OK");
-    let reply = waiting.reply().to_string();
-    assert!(!reply.contains(&value(0)[..16]) && !reply.contains(&value(1)[..16]), "{reply}");
+    let reply = waiting.reply();
+    let old = [0, 1].map(|number| Frame::Bulk(value(number).into_bytes()));
+    assert!(!reply.items().iter().any(|item| old.contains(item)), "{reply}");
     client.check("MGET key:0 key:1", "[nil, \"new\"]");
 }
 

@@ -23,10 +23,9 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 use crate::support::client::{Client, encode};
-use crate::support::documents::{count, info};
+use crate::support::documents::{count, info, noise};
 use crate::support::frame::Frame;
 use crate::support::server::{Server, wait_until};
-use larder::base::rng::Rng;
 
 /// Flags of a server that spills at once. Its write buffers hold more than 3 MB, each of them 252 KB.
 const EAGER: &[&str] =
@@ -72,11 +71,8 @@ impl Disk {
     }
 }
 
-/// A text that differs for each number, and that hardly shrinks.
 fn value(number: usize) -> String {
-    let mut rng = Rng::seeded(number as u64);
-    let words: Vec<String> = (0..VALUE_BYTES / 16).map(|_| format!("{:016x}", rng.next_u64())).collect();
-    words.concat()
+    noise(number, VALUE_BYTES)
 }
 
 /// Stores the values of some numbers. No write may fail.

@@ -33,7 +33,7 @@ fn needed_megabytes(seen: &Overview) -> f64 {
 #[test]
 fn the_check_of_the_disk_counts_the_values_only_for_whole_snapshots() {
     let disk = Disk::new();
-    let (_server, mut client) = disk.start(&[EAGER, &["--compression", "no"]].concat());
+    let (_server, mut client) = disk.start(EAGER);
     write(&mut client, "key:", 0..11 * KEYS);
     let has_values = |seen: &Overview| seen.flash.is_some_and(|flash| flash.used_bytes > 2 << 20);
     let of_shutdown = needed_megabytes(&overview_when(&mut client, "the values are spilled", has_values));

@@ -1,6 +1,6 @@
 //! Blocking commands through the gateway, with keys on any node, also during migrations.
 
-use super::{CROSSSLOT, LONG_HOLD, connect, key_of, list, start};
+use super::{CROSSSLOT, LONG_HOLD, ONE_WORKER, connect, key_of, list, start};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
@@ -130,7 +130,7 @@ fn blocking_commands_end_on_timeout_and_client_unblock() {
 
 #[test]
 fn other_clients_continue_while_one_is_blocked() {
-    let cluster = start(&[]);
+    let cluster = start(ONE_WORKER);
     let here = key_of(&cluster, 0);
     let there = key_of(&cluster, 1);
     for waited in [&here, &there] {
@@ -348,7 +348,7 @@ fn a_resumed_owner_serves_each_blocked_client_once() {
 /// The owner stays suspended. A command with a timeout is answered at most ten seconds after that timeout.
 #[test]
 fn commands_to_a_suspended_owner_end_in_bounded_time() {
-    let cluster = start(&["--gateway-hold-timeout", "500"]);
+    let cluster = start(&[ONE_WORKER, &["--gateway-hold-timeout", "500"]].concat());
     let key = key_of(&cluster, 2);
     let mut clients: Vec<Client> = (0..3).map(|_| connect(&cluster, 0)).collect();
     // Opens the links to the owner. A suspended node would answer no handshake, and so receive no command.

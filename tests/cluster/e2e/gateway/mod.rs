@@ -39,6 +39,8 @@ const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;
 /// On a busy machine, a failover may take longer than the default allows.
 const LONG_HOLD: &[&str] = &["--gateway-hold-timeout", "25000"];
+/// Each worker has its own links. With one worker, all clients of a gateway share them, and are served in turn.
+const ONE_WORKER: &[&str] = &["--threads", "1"];
 /// Reply if the keys of a request have different slots.
 const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {x}, \
      or use a database from 1 to 15";
@@ -495,7 +497,7 @@ fn redis_cli_and_redis_py_work_without_cluster_mode() {
 
 #[test]
 fn early_requests_and_disconnects_do_not_affect_other_clients() {
-    let cluster = start(&[]);
+    let cluster = start(ONE_WORKER);
     let far = key_of(&cluster, 1);
     for _ in 0..50 {
         let mut client = connect(&cluster, 0);

@@ -1,6 +1,6 @@
 //! Requests of one client for one key take effect in the order sent, even while the slot migrates.
 
-use super::{connect, gateway, key_of, start};
+use super::{ONE_WORKER, connect, gateway, key_of, start};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::LINGER;
 use crate::support::frame::Frame;
@@ -109,7 +109,7 @@ fn requests_for_a_key_take_effect_in_order_while_slots_move() {
 /// A RESP2 client would take the message for the expected reply.
 #[test]
 fn messages_do_not_arrive_between_a_request_and_its_reply() {
-    let cluster = start(&[]);
+    let cluster = start(ONE_WORKER);
     let key = key_of(&cluster, 1);
     let mut client = connect(&cluster, 0);
     // On a busy machine, the replica may answer the read, so it must have the key.

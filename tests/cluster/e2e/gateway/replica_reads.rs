@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use larder::base::limits::BACKLOG_MAX_BYTES;
 
-use super::{METRICS_PORT, connect, key_of, list, metric, owner, start_measured};
+use super::{METRICS_PORT, ONE_WORKER, connect, key_of, list, metric, owner, start_measured};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
 use crate::support::http;
@@ -115,7 +115,7 @@ fn no_replica_answers_without_acknowledgements_or_to_a_client_that_caches() {
 /// The write and the read share the gateway's link to the primary.
 #[test]
 fn a_read_passes_the_write_of_another_client_that_waits_for_a_suspended_replica() {
-    let cluster = start_measured(&[]);
+    let cluster = start_measured(ONE_WORKER);
     let mut replica = cluster.connect(2);
     replica.check("READONLY", "OK");
     let mut candidates = (0..).map(|number| format!("key:{number}"));
@@ -170,7 +170,7 @@ fn send_during_pause(cluster: &Cluster, send: impl Fn(&mut Client, &str), replie
 
 /// The gateways of this cluster wait for a silent link for a second. A failover still takes longer than the timeout of a link.
 fn start_for_pauses() -> Cluster {
-    start_measured(&["--cluster-node-timeout", "16000"])
+    start_measured(&[ONE_WORKER, &["--cluster-node-timeout", "16000"]].concat())
 }
 
 /// A slow read may be the reason for the silence. A replica may lack a write that the primary has acknowledged.

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{connect, key_of, metric, owner, start, start_measured};
+use super::{ONE_WORKER, connect, key_of, metric, owner, start, start_measured};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
 
@@ -67,7 +67,7 @@ fn a_script_is_not_retried_after_a_lost_connection() {
 
 #[test]
 fn transactions_do_not_change_the_shared_connection() {
-    let cluster = start(&[]);
+    let cluster = start(ONE_WORKER);
     for number in 0..2 {
         let key = key_of(&cluster, number);
         for resp3 in [false, true] {
@@ -128,7 +128,7 @@ fn script_kill_works_through_any_gateway() {
 
 #[test]
 fn a_slow_script_delays_only_its_client() {
-    let cluster = start(NEVER_BUSY);
+    let cluster = start(&[NEVER_BUSY, ONE_WORKER].concat());
     let key = key_of(&cluster, 1);
     let mut client = connect(&cluster, 0);
     let mut other = connect(&cluster, 0);
