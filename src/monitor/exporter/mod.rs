@@ -4,17 +4,17 @@
 //! - `scrape`: the numbers that several readers share
 //! - `series`: the results of readers
 //! - `evictions`: the evicted keys by policy
-//! - `text`: writes the page
+//! - `recorder`: gives the series to the library that renders the page
 
 pub(crate) mod catalog;
 mod evictions;
+mod recorder;
 mod scrape;
 mod series;
-mod text;
 
 use std::sync::Arc;
 
-use crate::exporter::catalog::{METRICS, Metric};
+use crate::exporter::catalog::METRICS;
 use crate::exporter::evictions::EvictionsByPolicy;
 use crate::exporter::scrape::Scrape;
 use larder_base::lock::Mutex;
@@ -25,8 +25,6 @@ use larder_hub::Hub;
 pub struct Exporter {
     hub: Arc<Hub>,
     evictions: Arc<Mutex<EvictionsByPolicy>>,
-    /// In the order of the page, which is by name.
-    metrics: Vec<&'static Metric>,
 }
 
 impl Exporter {
@@ -41,20 +39,12 @@ impl Exporter {
             }
             Ok(())
         }));
-        let mut metrics: Vec<&Metric> = METRICS.iter().collect();
-        metrics.sort_unstable_by_key(|metric| metric.name);
-        Self { hub: Arc::clone(hub), evictions, metrics }
+        Self { hub: Arc::clone(hub), evictions }
     }
 
     /// The present page. It waits for the lock of each shard.
     pub fn render(&self) -> String {
         let scrape = Scrape::new(&self.hub, &self.evictions);
-        let mut page = String::new();
-        for metric in &self.metrics {
-            if let Some(series) = metric.read(&scrape) {
-                text::write_metric(&mut page, metric, series);
-            }
-        }
-        page
+        recorder::render(METRICS.iter().filter_map(|metric| Some((metric, metric.read(&scrape)?))))
     }
 }

@@ -4,46 +4,50 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::rules::counts::RuleCounts;
 use larder_hub::stats::histogram::Distribution;
-
-/// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s, then 4 s and 17 s.
-const POWERS: [u32; 23] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24];
 use larder_store::flash::LATENCY_BOUNDS_US;
 use larder_store::flash::tier::TierStats;
 
-/// The value of one series.
+/// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s, then 4 s and 17 s.
+const POWERS: [u32; 23] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24];
+
+/// The value of one series. All series of a metric have the same variant.
 #[derive(Debug)]
 pub(crate) enum Value {
-    /// Of a counter or a gauge.
-    Number(f64),
-    Histogram {
-        /// Ascending bounds, each with the number of values up to it.
-        buckets: Vec<(f64, u64)>,
-        count: u64,
-        sum: f64,
-    },
+    Integer(u64),
+    Float(f64),
+    Histogram(Histogram),
+}
+
+/// Observations that are already counted in buckets.
+#[derive(Debug)]
+pub(crate) struct Histogram {
+    /// Ascending bounds, each with the number of values up to it.
+    pub buckets: Vec<(f64, u64)>,
+    pub count: u64,
+    pub sum: f64,
 }
 
 impl From<u64> for Value {
     fn from(number: u64) -> Self {
-        Self::Number(number as f64)
+        Self::Integer(number)
     }
 }
 
 impl From<usize> for Value {
     fn from(number: usize) -> Self {
-        Self::Number(number as f64)
+        Self::Integer(number as u64)
     }
 }
 
 impl From<f64> for Value {
     fn from(number: f64) -> Self {
-        Self::Number(number)
+        Self::Float(number)
     }
 }
 
 impl From<bool> for Value {
     fn from(is_true: bool) -> Self {
-        Self::Number(u8::from(is_true).into())
+        Self::Integer(is_true.into())
     }
 }
 
@@ -56,11 +60,11 @@ impl From<&AtomicU64> for Value {
 impl From<&Distribution> for Value {
     fn from(durations: &Distribution) -> Self {
         let bucket = |power: u32| ((1u64 << power) as f64 / 1e6, durations.count_below_power(power));
-        Self::Histogram {
+        Self::Histogram(Histogram {
             buckets: POWERS.map(bucket).into(),
             count: durations.count(),
             sum: ns_as_seconds(durations.sum_ns),
-        }
+        })
     }
 }
 
@@ -68,23 +72,23 @@ impl From<&Distribution> for Value {
 pub(crate) fn load_durations(counts: &RuleCounts) -> Value {
     let costs = &counts.costs;
     let bucket = |at: usize| (ms_as_seconds(1 << at), costs[..=at].iter().sum());
-    Value::Histogram {
+    Value::Histogram(Histogram {
         // The last bucket has no bound.
         buckets: (0..costs.len() - 1).map(bucket).collect(),
         count: costs.iter().sum(),
         sum: ms_as_seconds(counts.cost_sum_ms),
-    }
+    })
 }
 
 /// The durations of the reads from the flash disk.
 pub(crate) fn flash_read_durations(stats: &TierStats) -> Value {
     let counts = &stats.disk.read_latency;
     let bucket = |index: usize| (LATENCY_BOUNDS_US[index] as f64 / 1e6, counts[..=index].iter().sum());
-    Value::Histogram {
+    Value::Histogram(Histogram {
         buckets: (0..LATENCY_BOUNDS_US.len()).map(bucket).collect(),
         count: stats.disk.reads,
         sum: ns_as_seconds(stats.disk.read_ns),
-    }
+    })
 }
 
 pub(crate) fn ms_as_seconds(ms: u64) -> f64 {
@@ -116,7 +120,7 @@ pub(crate) fn by_label<L: ToString, V: Into<Value>>(pairs: impl IntoIterator<Ite
 
 /// The series without those histograms that have counted nothing, each of which would take about twenty lines.
 pub(crate) fn without_empty(mut all: Vec<Series>) -> Vec<Series> {
-    all.retain(|series| !matches!(series.value, Value::Histogram { count: 0, .. }));
+    all.retain(|series| !matches!(series.value, Value::Histogram(Histogram { count: 0, .. })));
     all
 }
 
