@@ -1,9 +1,7 @@
 //! Cluster membership: chitchat over the connections between nodes.
 //!
 //! chitchat would use its own UDP transport; here it uses [`ConnectionPool::notify`]. So a node needs a
-//! single open port, all messages are authenticated, and recorded ones cannot be replayed. The version is
-//! pinned to 0.11.0, because later versions hide the message format from other transports. They added a
-//! smaller digest, which `codec` provides; state machine and failure detector are the same.
+//! single open port, all messages are authenticated, and recorded ones cannot be replayed.
 //!
 //! Gossip is a hint. It discovers nodes and spreads their metadata, and never decides slot ownership. A node
 //! is identified by its id. Of two processes with one id, the view shows the latest live one, at any
