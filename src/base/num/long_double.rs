@@ -1,46 +1,34 @@
 //! Decimal addition of INCRBYFLOAT and HINCRBYFLOAT, with Redis's rounding.
 //!
 //! Redis computes in the x87 `long double` (64 bits of mantissa) and prints 17 decimals without trailing zeros.
-//! That rounding is visible in replies: 5 + 1000000.1 = 1000005.10000000000002274. This file therefore implements
-//! the format in integers and rounds each step to nearest even. Infinity and NaN are never results: an infinite
-//! operand or sum is an error. The cost is bounded by the length of the text ([`DOUBLE_TEXT_MAX`]).
+//! That rounding is visible in replies: 5 + 1000000.1 = 1000005.10000000000002274. `rustc_apfloat` parses and adds
+//! in that format on every CPU. This file adapts its syntax to that of C's `strtold`, and prints the decimals,
+//! because the library cannot round to a number of them. Infinity and NaN are never results: an infinite operand or
+//! sum is an error. The cost is bounded by [`DOUBLE_TEXT_MAX`] and [`SIGNIFICANT_DIGITS_MAX`].
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
+
+use rustc_apfloat::ieee::{Double, X87DoubleExtended};
+use rustc_apfloat::{Float, FloatConvert, Round, Status};
 
 use crate::num::DOUBLE_TEXT_MAX;
 
 /// Decimals that Redis prints.
 const DECIMALS: u32 = 17;
-/// Largest binary exponent of a finite value `m × 2^e`, m < 2^64.
-const EXPONENT_MAX: i32 = 16_384 - 64;
-/// Exponents beyond this overflow or underflow whatever the digits are: a text has at most 5,120 digits, of four
-/// bits each if they are hexadecimal.
-const TEXT_EXPONENT_MAX: i32 = 40_000;
 /// Most decimal digits before the point of a finite value.
-const MAGNITUDE_MAX: i32 = 4_933;
-/// A value with more zeros behind its point prints as 0 and changes no printed sum.
-const MAGNITUDE_TINY: i32 = -60;
-/// Like [`MAGNITUDE_TINY`], for powers of two.
-const BINARY_MAGNITUDE_TINY: i32 = -300;
-/// Half of the smallest value of the format is 2 to this power.
-const BINARY_MAGNITUDE_MIN: i32 = -16_446;
-/// Replaces every tiny value: 2^-300.
-const TINY: (u64, i32) = (1 << 63, -363);
-/// Half of the smallest value of the format is 0.1822… × 10 to this power. Smaller values underflow.
-const MAGNITUDE_MIN: i32 = -4_950;
-/// The leading digits of that half.
-const UNDERFLOW_DIGITS: [u8; 16] = [1, 8, 2, 2, 5, 9, 9, 7, 6, 5, 9, 4, 1, 2, 3, 7];
-/// Digits used in the computation. Of further ones, only whether any is non-zero matters.
-const DIGITS_MAX: usize = 800;
-/// Spare low bits while adding: the larger mantissa is shifted up by this much inside a `u128`.
-const GUARD_BITS: u32 = 62;
+const INTEGER_DIGITS_MAX: usize = 4_933;
+/// Decimal digits that the library gets. For 5,000 digits close to the middle between two values, it would need 40 ms.
+/// Only a number that equals that middle in all of these digits can be rounded otherwise than by Redis.
+const SIGNIFICANT_DIGITS_MAX: usize = 800;
+/// The highest of the format's 80 bits. Below it are 15 bits of exponent and 64 bits of mantissa.
+const SIGN_BIT: u128 = 1 << 79;
 
-/// A finite number `±mantissa × 2^exponent` with 64 bits of mantissa (top bit set unless zero).
+/// A finite number in the x87 format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongDouble {
-    negative: bool,
-    mantissa: u64,
-    exponent: i32,
+    /// Not the library's type, because that cannot be built in a constant.
+    bits: u128,
 }
 
 /// Why two texts cannot be added.
@@ -81,56 +69,50 @@ pub fn parse(text: &[u8]) -> Option<ParsedDecimal> {
     if text.len() >= DOUBLE_TEXT_MAX {
         return None;
     }
-    let (negative, body) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        rest => (false, rest),
-    };
-    if body.eq_ignore_ascii_case(b"inf") || body.eq_ignore_ascii_case(b"infinity") {
+    let text = str::from_utf8(text).ok()?;
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    if unsigned.eq_ignore_ascii_case("inf") || unsigned.eq_ignore_ascii_case("infinity") {
         return Some(ParsedDecimal::Infinite);
     }
-    let (mantissa, exponent) = if let [b'0', b'x' | b'X', digits @ ..] = body {
-        read_hexadecimal(digits)?
+    let text = if unsigned.starts_with("0x") || unsigned.starts_with("0X") {
+        with_binary_exponent(text)
+    } else if text.ends_with(['e', 'E', '+', '-']) {
+        // The library would take an exponent without digits for 0.
+        return None;
     } else {
-        let (digits, scale) = split_decimal(body)?;
-        to_binary(&digits, scale)?
+        with_bounded_digits(text)
     };
-    Some(ParsedDecimal::Finite(LongDouble { negative, mantissa, exponent }))
+    let parsed = X87DoubleExtended::from_str_r(&text, Round::NearestTiesToEven).ok()?;
+    if parsed.value.is_zero() && parsed.status.contains(Status::INEXACT) {
+        return None;
+    }
+    LongDouble::finite(parsed.value).map(ParsedDecimal::Finite)
 }
 
-/// The significant digits (values 0–9, no leading or trailing zero) and the power of ten of the last one.
-fn split_decimal(body: &[u8]) -> Option<(Vec<u8>, i32)> {
-    let end = body.iter().position(|byte| byte.eq_ignore_ascii_case(&b'e')).unwrap_or(body.len());
-    let mut scale = match body.get(end + 1..) {
-        Some(exponent) => parse_exponent(exponent)?,
-        None => 0,
-    };
-    let mut digits = Vec::with_capacity(end);
-    let mut after_point = false;
-    let mut any = false;
-    for &byte in &body[..end] {
-        match byte {
-            b'.' if !after_point => after_point = true,
-            b'0'..=b'9' => {
-                any = true;
-                scale -= i32::from(after_point);
-                if byte != b'0' || !digits.is_empty() {
-                    digits.push(byte - b'0');
-                }
-            }
-            _ => return None,
+/// A hexadecimal number with an exponent, which the library requires.
+fn with_binary_exponent(text: &str) -> Cow<'_, str> {
+    if text.contains(['p', 'P']) { text.into() } else { format!("{text}p0").into() }
+}
+
+/// A decimal number with zeros for the digits after the first [`SIGNIFICANT_DIGITS_MAX`]. If any of those was not
+/// zero, a 1 precedes the zeros, so that a number above the middle between two values stays above it.
+fn with_bounded_digits(text: &str) -> Cow<'_, str> {
+    if text.len() <= SIGNIFICANT_DIGITS_MAX {
+        return text.into();
+    }
+    let mut bytes = text.as_bytes().to_vec();
+    let mantissa = bytes.iter_mut().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let significant = mantissa.filter(|byte| byte.is_ascii_digit()).skip_while(|digit| **digit == b'0');
+    let mut excess = significant.skip(SIGNIFICANT_DIGITS_MAX);
+    if let Some(first) = excess.next() {
+        let mut is_inexact = *first != b'0';
+        for digit in excess {
+            is_inexact |= *digit != b'0';
+            *digit = b'0';
         }
+        *first = b'0' + u8::from(is_inexact);
     }
-    while digits.last() == Some(&0) {
-        digits.pop();
-        scale += 1;
-    }
-    if digits.len() > DIGITS_MAX {
-        scale += (digits.len() - DIGITS_MAX - 1) as i32;
-        digits.truncate(DIGITS_MAX);
-        digits.push(1);
-    }
-    any.then_some((digits, scale))
+    String::from_utf8_lossy(&bytes).into_owned().into()
 }
 
 /// Hexadecimal digits before rounding: `mantissa × 2^exponent`.
@@ -168,97 +150,11 @@ pub fn read_hex_digits(text: &[u8]) -> Option<HexDigits> {
     has_digit.then_some(read)
 }
 
-/// Parses hexadecimal digits with an optional point and binary exponent, rounded to 64 bits of mantissa.
-fn read_hexadecimal(body: &[u8]) -> Option<(u64, i32)> {
-    let HexDigits { mantissa: value, exponent, is_inexact: lost, length } = read_hex_digits(body)?;
-    let exponent = exponent as i32
-        + match &body[length..] {
-            [] => 0,
-            [b'p' | b'P', exponent @ ..] => parse_exponent(exponent)?,
-            _ => return None,
-        };
-    if value == 0 {
-        return Some((0, 0));
-    }
-    let zeros = value.leading_zeros();
-    let top = value << zeros;
-    let exponent = exponent - zeros as i32;
-    let magnitude = exponent + 127;
-    let underflows = magnitude == BINARY_MAGNITUDE_MIN && top.is_power_of_two() && !lost;
-    if magnitude < BINARY_MAGNITUDE_MIN || underflows {
-        None
-    } else if magnitude < BINARY_MAGNITUDE_TINY {
-        Some(TINY)
-    } else {
-        round(top, exponent, lost)
-    }
-}
-
-/// Parses a decimal exponent, clamped to ±[`TEXT_EXPONENT_MAX`], beyond which the outcome does not change.
-fn parse_exponent(text: &[u8]) -> Option<i32> {
-    let (negative, digits) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        rest => (false, rest),
-    };
-    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    let magnitude =
-        digits.iter().fold(0i32, |value, byte| (value * 10 + i32::from(byte - b'0')).min(TEXT_EXPONENT_MAX));
-    Some(if negative { -magnitude } else { magnitude })
-}
-
-/// `digits × 10^scale` rounded to 64 bits of mantissa; `None` on overflow or underflow to zero.
-fn to_binary(digits: &[u8], scale: i32) -> Option<(u64, i32)> {
-    if digits.is_empty() {
-        return Some((0, 0));
-    }
-    let magnitude = scale + digits.len() as i32;
-    if magnitude > MAGNITUDE_MAX || (magnitude, digits) < (MAGNITUDE_MIN, &UNDERFLOW_DIGITS[..]) {
-        return None;
-    }
-    if magnitude < MAGNITUDE_TINY {
-        return Some(TINY);
-    }
-    let mut number = BigNatural::from_digits(digits);
-    let mut exponent = 0;
-    let mut inexact = false;
-    if scale >= 0 {
-        number.multiply_by_power_of_ten(scale as u32);
-    } else {
-        // Enough extra low bits for a quotient of at least 66 bits: 10^n < 2^(3.33 n).
-        let extra = 66 + (scale.unsigned_abs() * 10).div_ceil(3);
-        number.shift_left(extra);
-        exponent = -(extra as i32);
-        inexact = number.divide_by_power_of_ten(scale.unsigned_abs());
-    }
-    let (top, dropped, lost) = number.top_bits();
-    round(top, exponent + dropped, inexact || lost)
-}
-
-/// Rounds 128 bits (the top one set) times `2^exponent` to 64 bits, half to even. `sticky` means that non-zero
-/// bits were cut off below. Returns `None` if the result is out of range.
-fn round(top: u128, exponent: i32, sticky: bool) -> Option<(u64, i32)> {
-    let kept = top >> 64;
-    let rest = top << 64;
-    let half = 1u128 << 127;
-    let up = rest > half || (rest == half && (sticky || kept & 1 == 1));
-    let mut mantissa = kept + u128::from(up);
-    let mut exponent = exponent + 64;
-    if mantissa >> 64 != 0 {
-        mantissa >>= 1;
-        exponent += 1;
-    }
-    (exponent <= EXPONENT_MAX).then_some((mantissa as u64, exponent))
-}
-
 /// The order of numbers, in which -0 is below 0.
 impl Ord for LongDouble {
     fn cmp(&self, other: &Self) -> Ordering {
-        let magnitude = |number: &Self| (number.mantissa != 0, number.exponent, number.mantissa);
-        let order = magnitude(self).cmp(&magnitude(other));
-        other.negative.cmp(&self.negative).then(if self.negative { order.reverse() } else { order })
+        let order = self.bits.cmp(&other.bits);
+        if (self.bits | other.bits) & SIGN_BIT == 0 { order } else { order.reverse() }
     }
 }
 
@@ -269,198 +165,67 @@ impl PartialOrd for LongDouble {
 }
 
 impl LongDouble {
-    pub const ZERO: Self = Self { negative: false, mantissa: 0, exponent: 0 };
+    pub const ZERO: Self = Self { bits: 0 };
     /// The largest finite number.
-    pub const MAX: Self = Self { negative: false, mantissa: u64::MAX, exponent: EXPONENT_MAX };
+    pub const MAX: Self = Self { bits: 0x7ffe_ffff_ffff_ffff_ffff };
+
+    fn finite(value: X87DoubleExtended) -> Option<Self> {
+        value.is_finite().then(|| Self { bits: value.to_bits() })
+    }
+
+    fn value(self) -> X87DoubleExtended {
+        X87DoubleExtended::from_bits(self.bits)
+    }
 
     /// The number with the other sign.
     pub const fn negated(self) -> Self {
-        Self { negative: !self.negative, ..self }
+        Self { bits: self.bits ^ SIGN_BIT }
     }
 
-    /// The nearest double, or infinity.
+    /// The nearest double, or infinity. Only zero becomes zero, because a timeout of zero means none.
     pub fn to_f64(self) -> f64 {
-        // Two steps: a single power would overflow or underflow near the ends of the range.
-        let half = self.exponent / 2;
-        let magnitude = self.mantissa as f64 * 2f64.powi(half) * 2f64.powi(self.exponent - half);
-        if self.negative { -magnitude } else { magnitude }
+        let value = self.value();
+        let mut double: Double = value.convert(&mut false).value;
+        if double.is_zero() && !value.is_zero() {
+            double = Double::SMALLEST.copy_sign(double);
+        }
+        f64::from_bits(double.to_bits() as u64)
     }
 
     /// The sum, rounded to nearest even; `None` if it is out of range.
     pub fn checked_add(self, other: Self) -> Option<Self> {
-        if self.mantissa == 0 || other.mantissa == 0 {
-            return Some(if self.mantissa == 0 { other } else { self });
-        }
-        let (large, small) = if (self.exponent, self.mantissa) >= (other.exponent, other.mantissa) {
-            (self, other)
-        } else {
-            (other, self)
-        };
-        let distance = large.exponent.abs_diff(small.exponent);
-        let high = u128::from(large.mantissa) << GUARD_BITS;
-        let full = u128::from(small.mantissa) << GUARD_BITS;
-        let low = full.checked_shr(distance).unwrap_or(0);
-        // The lowest bit, far below the rounding position, records whether bits were shifted out.
-        let low = low | u128::from(low.checked_shl(distance).unwrap_or(0) != full);
-        let sum = if large.negative == small.negative { high + low } else { high - low };
-        if sum == 0 {
-            return Some(Self::ZERO);
-        }
-        let zeros = sum.leading_zeros();
-        let exponent = large.exponent - GUARD_BITS as i32 - zeros as i32;
-        let (mantissa, exponent) = round(sum << zeros, exponent, false)?;
-        Some(Self { negative: large.negative, mantissa, exponent })
+        Self::finite((self.value() + other.value()).value)
     }
 
     /// Formats 17 decimals, rounded half to even, without trailing zeros or a trailing point, and never `-0`.
     pub fn text(self) -> String {
-        let mut text = if self.exponent >= 0 {
-            let mut number = BigNatural::from(u128::from(self.mantissa));
-            number.shift_left(self.exponent as u32);
-            number.into_decimal()
-        } else {
-            self.text_with_decimals()
+        let value = self.value();
+        if value.is_zero() {
+            return "0".to_owned();
+        }
+        let Ok(fraction_bits @ 1..) = u32::try_from(63 - value.ilogb()) else {
+            // An integer. This width and precision make the library print all digits, and no exponent.
+            return format!("{value:INTEGER_DIGITS_MAX$.INTEGER_DIGITS_MAX$}");
         };
-        if text.contains('.') {
-            text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
-        }
-        if self.negative && text != "0" {
-            text.insert(0, '-');
-        }
-        text
-    }
-
-    fn text_with_decimals(self) -> String {
         let unit = 10u128.pow(DECIMALS);
-        // The product stays below 2^121.
-        let scaled = u128::from(self.mantissa) * unit;
-        let shift = self.exponent.unsigned_abs();
-        let kept = scaled.checked_shr(shift).unwrap_or(0);
-        let rest = scaled - kept.checked_shl(shift).unwrap_or(0);
-        let half = 1u128.checked_shl(shift - 1).unwrap_or(u128::MAX);
+        // The product of the mantissa stays below 2^121.
+        let scaled = u128::from(self.bits as u64) * unit;
+        let kept = scaled.checked_shr(fraction_bits).unwrap_or(0);
+        let rest = scaled - kept.checked_shl(fraction_bits).unwrap_or(0);
+        let half = 1u128.checked_shl(fraction_bits - 1).unwrap_or(u128::MAX);
         let up = rest > half || (rest == half && kept & 1 == 1);
         let rounded = kept + u128::from(up);
-        format!("{}.{:0width$}", rounded / unit, rounded % unit, width = DECIMALS as usize)
-    }
-}
-
-/// An arbitrary-precision natural number: 32-bit limbs, least significant first, no zero limb at the top.
-struct BigNatural {
-    limbs: Vec<u32>,
-}
-
-/// Decimal digits of a limb.
-const LIMB_DECIMALS: u32 = 9;
-
-impl From<u128> for BigNatural {
-    fn from(value: u128) -> Self {
-        let mut number = Self { limbs: (0..4).map(|limb| (value >> (32 * limb)) as u32).collect() };
-        number.trim();
-        number
-    }
-}
-
-impl BigNatural {
-    fn from_digits(digits: &[u8]) -> Self {
-        let mut number = Self { limbs: Vec::new() };
-        for chunk in digits.chunks(LIMB_DECIMALS as usize) {
-            let value = chunk.iter().fold(0, |value, &digit| value * 10 + u32::from(digit));
-            number.multiply_add(10u32.pow(chunk.len() as u32), value);
-        }
-        number
-    }
-
-    fn trim(&mut self) {
-        while self.limbs.last() == Some(&0) {
-            self.limbs.pop();
-        }
-    }
-
-    fn multiply_add(&mut self, factor: u32, addend: u32) {
-        let mut carry = u64::from(addend);
-        for limb in &mut self.limbs {
-            let product = u64::from(*limb) * u64::from(factor) + carry;
-            *limb = product as u32;
-            carry = product >> 32;
-        }
-        if carry != 0 {
-            self.limbs.push(carry as u32);
-        }
-    }
-
-    /// Divides in place and returns the remainder.
-    fn divide(&mut self, divisor: u32) -> u32 {
-        let mut remainder = 0u64;
-        for limb in self.limbs.iter_mut().rev() {
-            let dividend = remainder << 32 | u64::from(*limb);
-            *limb = (dividend / u64::from(divisor)) as u32;
-            remainder = dividend % u64::from(divisor);
-        }
-        self.trim();
-        remainder as u32
-    }
-
-    fn multiply_by_power_of_ten(&mut self, power: u32) {
-        for step in power_steps(power) {
-            self.multiply_add(10u32.pow(step), 0);
-        }
-    }
-
-    /// Divides in place, rounding down. Returns whether the remainder was non-zero.
-    fn divide_by_power_of_ten(&mut self, power: u32) -> bool {
-        let mut inexact = false;
-        for step in power_steps(power) {
-            inexact |= self.divide(10u32.pow(step)) != 0;
-        }
-        inexact
-    }
-
-    fn shift_left(&mut self, bits: u32) {
-        self.multiply_add(1 << (bits % 32), 0);
-        let zeros = std::iter::repeat_n(0, (bits / 32) as usize);
-        if !self.limbs.is_empty() {
-            self.limbs.splice(0..0, zeros);
-        }
-    }
-
-    /// The top 128 bits (top bit set), the number of bits below them (negative if there are fewer than 128), and
-    /// whether any of those is set.
-    fn top_bits(&self) -> (u128, i32, bool) {
-        let zeros = self.limbs.last().map_or(0, |limb| limb.leading_zeros());
-        let total = 32 * self.limbs.len() as i32 - zeros as i32;
-        let mut descending = self.limbs.iter().rev().copied();
-        let mut bits = 0u128;
-        for _ in 0..4 {
-            bits = bits << 32 | u128::from(descending.next().unwrap_or(0));
-        }
-        // The fifth limb fills the room that the first one's leading zeros leave.
-        let fifth = u64::from(descending.next().unwrap_or(0)) << zeros;
-        let bits = bits << zeros | u128::from(fifth >> 32);
-        let lost = fifth as u32 != 0 || descending.any(|limb| limb != 0);
-        (bits, total - 128, lost)
-    }
-
-    fn into_decimal(mut self) -> String {
-        let mut chunks = Vec::new();
-        while !self.limbs.is_empty() {
-            chunks.push(self.divide(10u32.pow(LIMB_DECIMALS)));
-        }
-        let mut text = chunks.pop().unwrap_or(0).to_string();
-        for chunk in chunks.iter().rev() {
-            text.push_str(&format!("{chunk:09}"));
-        }
+        let sign = if value.is_negative() && rounded != 0 { "-" } else { "" };
+        let mut text =
+            format!("{sign}{}.{:0width$}", rounded / unit, rounded % unit, width = DECIMALS as usize);
+        text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
         text
     }
-}
-
-fn power_steps(power: u32) -> impl Iterator<Item = u32> {
-    let whole = std::iter::repeat_n(LIMB_DECIMALS, (power / LIMB_DECIMALS) as usize);
-    whole.chain(Some(power % LIMB_DECIMALS).filter(|&rest| rest > 0))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{DecimalAddError, add_decimals};
+    use super::{DecimalAddError, LongDouble, ParsedDecimal, SIGNIFICANT_DIGITS_MAX, add_decimals, parse};
     use crate::clock::Clock;
     use crate::rng::Rng;
     use std::io::{Read, Write};
@@ -519,13 +284,16 @@ mod tests {
             "1 ",
             "abc",
             "1e",
+            "1e+",
             "e1",
             ".",
             "1.2.3",
             "nan",
+            "snan",
             "1e5000",
             "1e-4960",
             "1.8e-4951",
+            "1.8225997659412373e-4951",
             "1.2e4932",
             "--1",
         ] {
@@ -546,6 +314,34 @@ mod tests {
         let long = format!("0.1{}1", "0".repeat(5000));
         assert_eq!(added("1", &long), "1.1");
         assert_eq!(added("1", &"1".repeat(6000)), "not a float");
+    }
+
+    #[test]
+    fn a_digit_beyond_the_significant_ones_breaks_a_tie() {
+        let tie = format!("9223372036854775808.5{}", "0".repeat(2 * SIGNIFICANT_DIGITS_MAX));
+        assert_eq!(added("0", &tie), "9223372036854775808");
+        assert_eq!(added("0", &format!("{tie}1")), "9223372036854775809");
+        assert_eq!(added("0", &format!("{tie}e1")), "92233720368547758088");
+    }
+
+    fn finite(text: &str) -> LongDouble {
+        let Some(ParsedDecimal::Finite(number)) = parse(text.as_bytes()) else { panic!("{text}") };
+        number
+    }
+
+    #[test]
+    fn numbers_are_ordered() {
+        let ascending =
+            ["-1e4932", "-2", "-1e-4940", "-0", "0", "1e-4940", "1e-400", "2", "1e4932"].map(finite);
+        assert!(ascending.is_sorted_by(|low, high| low < high));
+        assert_eq!(finite("0xffffffffffffffffp16320"), LongDouble::MAX);
+    }
+
+    #[test]
+    fn small_numbers_keep_their_value_or_sign_as_doubles() {
+        assert_eq!(finite("1e-100").to_f64(), 1e-100);
+        assert!(finite("1e-400").to_f64() > 0.0);
+        assert!(finite("-1e-400").to_f64() < 0.0);
     }
 
     #[test]
