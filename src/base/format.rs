@@ -5,19 +5,23 @@
 //!
 //! # Changing a format
 //!
-//! A released level is frozen. Level 2 is that of version 1.0, and level 1 that of its development versions.
-//! `tests/persistence/formats` keeps samples of each level, and
-//! fails if a sample reads differently, or if the program writes other bytes or a further variant.
+//! `tests/persistence/formats` keeps samples of each level. Its tests fail if a sample reads differently, or if the program
+//! writes other bytes or a further variant.
 //!
-//! 1. Raise [`RELEASE_LEVEL`], at most once for each release.
+//! **While no release tag has the samples of [`RELEASE_LEVEL`], that level may change.** Change the type, keep no old form
+//! of that level, and regenerate its samples as the failing test says.
+//!
+//! **A release tag freezes the level.** A test compares its samples with those of the last tag. To change a format then:
+//!
+//! 1. Raise [`RELEASE_LEVEL`].
 //! 2. Keep reading the old form. postcard writes neither names nor defaults, so any change of a type's fields is a new form.
 //!    Add a variant at the end of its enum, and leave the old variant as it is.
 //! 3. Write the new form only if the slot table has the new level. Until then, the previous release must read everything.
+//!    `tests/cluster/e2e/mixed_releases.rs` runs a cluster of that release and this build.
 //! 4. Some formats name no level: `cluster.users`, `cluster.promise`, `cluster.id`, `cluster.losses`, `prefix.rules`, the
 //!    snapshot of a single server, and the settings of an upgrade in place. Put new data beside the old form: in another
 //!    file, or in an auxiliary field of the snapshot. The greeting and the handshake come before the levels are known, and never change.
-//! 5. Add the samples of the new level, as the failing test says. Never change those of a released level. Delete them when
-//!    the program no longer reads that level.
+//! 5. Add the samples of the new level. Delete the samples and the forms of a level when the program no longer reads it.
 //!
 //! The same holds for the checksums of keys, which nodes compare, and for an update of openraft or chitchat that changes
 //! their messages.
@@ -28,7 +32,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 /// The newest level of this release.
-pub const RELEASE_LEVEL: u16 = 2;
+pub const RELEASE_LEVEL: u16 = 1;
 
 /// The levels that a program reads. The text form is `1-2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

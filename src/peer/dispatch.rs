@@ -14,7 +14,7 @@ use super::node::Node;
 use super::pubsub_state::DedupFilter;
 use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::control::{duplicate_nodes, recovery};
-use crate::rpc::abridged::{self, ABRIDGED};
+use crate::rpc::abridged;
 use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::transport::frame::PeerHello;
 use crate::transport::net::BoxFuture;
@@ -97,18 +97,14 @@ impl RequestHandler for RpcServer {
                 }
             }
             RpcRequest::Applied { .. } => {
-                self.node.streams().receive_applied(from.process(), &request, payload);
+                self.node.streams().receive_applied(from.process(), &request);
             }
             RpcRequest::TableUpdate => {
                 if let Some(table) = self.node.tables().decode(payload) {
                     self.node.tables().install(table);
                 }
             }
-            RpcRequest::GetReport => {
-                if let Some((progress, _)) = message::decode(payload) {
-                    self.node.note_progress(from.process(), progress);
-                }
-            }
+            RpcRequest::Progress(progress) => self.node.note_progress(from.process(), progress),
             RpcRequest::Bootstrap(message) => {
                 // Dropped when the queue is full: the bootstrap protocol repeats its messages.
                 let _ = self.bootstrap_messages.try_send((sender_identity(from), message));
@@ -127,8 +123,8 @@ async fn handle_request(
     let from = process.id;
     let response = match request {
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
-        RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request, payload).await,
-        RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than, payload),
+        RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request).await,
+        RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::GetReport => return reports::answer(node.hub()).await,
         RpcRequest::ShareTable => node.tables().decode(payload).map_or(RpcResponse::Malformed, |table| {
@@ -137,7 +133,8 @@ async fn handle_request(
         }),
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
-        RpcRequest::GetVoters => return witnesses::answer(node),
+        RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
+        RpcRequest::GetStatement => RpcResponse::Statement(witnesses::own_statement(node)),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
         | RpcRequest::PrepareHandOver { table, .. } => {
@@ -157,9 +154,10 @@ async fn handle_request(
             let applied = node.receiver().next_response(process).await;
             return (RpcResponse::Done, applied.unwrap_or_default());
         }
-        RpcRequest::Bootstrap(_) | RpcRequest::Publish { .. } | RpcRequest::Applied { .. } => {
-            RpcResponse::Malformed
-        }
+        RpcRequest::Bootstrap(_)
+        | RpcRequest::Publish { .. }
+        | RpcRequest::Applied { .. }
+        | RpcRequest::Progress(_) => RpcResponse::Malformed,
     };
     (response, Vec::new())
 }
@@ -178,18 +176,17 @@ async fn relay_or_grant_lease(
     node: &Arc<Node>,
     from: NodeId,
     request: LeaseRequest,
-    payload: &[u8],
 ) -> (RpcResponse, Vec<u8>) {
     let leader = node.consensus().status().borrow().leader;
     match leader {
         Some(leader) if leader != node.id() && from == request.id && leader != from => {
             let timeout = Duration::from_nanos(node.local().lease_ns() / 4);
-            match node.rpc().call(leader, &RpcRequest::RenewLease(request), payload, timeout).await {
+            match node.rpc().call(leader, &RpcRequest::RenewLease(request), &[], timeout).await {
                 Ok(reply) => (reply.response, reply.payload),
                 Err(_) => (RpcResponse::NotLeader(Some(leader)), Vec::new()),
             }
         }
-        _ => node.handle_lease_request(request, payload).await,
+        _ => node.handle_lease_request(request).await,
     }
 }
 
@@ -219,10 +216,10 @@ async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
     }
 }
 
-fn newer_table(node: &Arc<Node>, version: TableVersion, payload: &[u8]) -> (RpcResponse, Vec<u8>) {
+fn newer_table(node: &Arc<Node>, version: TableVersion) -> (RpcResponse, Vec<u8>) {
     let table = node.ownership().table();
     if table.full_version() <= version {
         return (RpcResponse::Done, Vec::new());
     }
-    (RpcResponse::Table, abridged::encode(&table, (payload == ABRIDGED).then_some(version)))
+    (RpcResponse::Table, abridged::encode(&table, Some(version)))
 }

@@ -16,7 +16,7 @@ use crate::lease::grantor::LeaseGrantor;
 use crate::local_member::LocalMember;
 use crate::replication::receiver::ReplicaReceiver;
 use crate::replication::streams::ReplicaStreams;
-use crate::rpc::abridged::{self, ABRIDGED};
+use crate::rpc::abridged;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{LeaseRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
@@ -220,11 +220,7 @@ impl Node {
 
     /// Grants or refuses a lease. Returns the payload of the response as well. A leader that knows a later
     /// generation than the requester, or the reverse, grants nothing.
-    pub(crate) async fn handle_lease_request(
-        &self,
-        request: LeaseRequest,
-        payload: &[u8],
-    ) -> (RpcResponse, Vec<u8>) {
+    pub(crate) async fn handle_lease_request(&self, request: LeaseRequest) -> (RpcResponse, Vec<u8>) {
         let (mut response, mut table) = self.lease_grantor.grant(request).await;
         let newest = self.ownership.table();
         if newest.generation > request.table_version.generation {
@@ -235,7 +231,7 @@ impl Node {
             response = RpcResponse::NotLeader(None);
             table = None;
         }
-        let known = (payload == ABRIDGED).then_some(request.table_version);
+        let known = Some(request.table_version);
         (response, table.map(|table| abridged::encode(&table, known)).unwrap_or_default())
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn fetch_when_wanted(node: Arc<Node>) {
     }
 }
 
-/// The report of a node; `None` if it does not answer, or if its release has another form of the report.
+/// The report of a node; `None` if it does not answer, or if its report is malformed.
 async fn fetch(node: &Node, from: NodeId) -> Option<Arc<Report>> {
     let reply = node.rpc().call(from, &RpcRequest::GetReport, &[], REPORT_TIMEOUT).await.ok()?;
     let report = Report::decode(&reply.payload)?;
@@ -34,12 +34,7 @@ async fn fetch(node: &Node, from: NodeId) -> Option<Arc<Report>> {
 /// Answers [`RpcRequest::GetReport`].
 pub(super) async fn answer(hub: &Hub) -> (RpcResponse, Vec<u8>) {
     match timeout(REPORT_TIMEOUT, hub.own_report()).await {
-        Ok(report) => {
-            // Each node takes the events of links from the slot table, and an earlier release could not decode them.
-            let mut report = Report::clone(&report);
-            report.events.retain(|event| !event.kind.is_about_link());
-            (RpcResponse::Done, report.encode())
-        }
+        Ok(report) => (RpcResponse::Done, report.encode()),
         Err(_) => (RpcResponse::Refused("the report is not ready".to_owned()), Vec::new()),
     }
 }

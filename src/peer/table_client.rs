@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::gossip::membership::Gossip;
 use crate::leader_hint::LeaderHint;
-use crate::rpc::abridged::{self, ABRIDGED};
+use crate::rpc::abridged;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
@@ -170,7 +170,7 @@ impl TableClient {
     /// Asks a node for a table later than `version`, and installs it.
     pub(crate) async fn fetch(&self, from: NodeId, version: TableVersion) {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-        match self.rpc.call(from, &RpcRequest::FetchTable { newer_than: version }, ABRIDGED, timeout).await {
+        match self.rpc.call(from, &RpcRequest::FetchTable { newer_than: version }, &[], timeout).await {
             Ok(reply) if reply.response == RpcResponse::Table => {
                 if let Some(table) = self.decode(&reply.payload) {
                     self.install(table);

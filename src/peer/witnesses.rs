@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::node::Node;
-use crate::rpc::message::{self, RpcRequest, RpcResponse};
+use crate::rpc::message::{RpcRequest, RpcResponse};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::witnesses::Statement;
 use larder_hub::cluster::witnesses::Audience;
@@ -62,19 +62,15 @@ async fn ask(node: Arc<Node>, id: NodeId, question: u64) -> NodeId {
     id
 }
 
-/// The statement of another node. A node of an earlier release makes none.
+/// The statement of another node.
 async fn fetch(node: &Node, id: NodeId) -> Option<Statement> {
     let timeout = Duration::from_nanos(node.local().lease_ns());
-    let reply = node.rpc().call(id, &RpcRequest::GetVoters, &[], timeout).await.ok()?;
-    message::decode(&reply.payload).map(|(statement, _)| statement)
+    let reply = node.rpc().call(id, &RpcRequest::GetStatement, &[], timeout).await.ok()?;
+    let RpcResponse::Statement(statement) = reply.response else { return None };
+    Some(statement)
 }
 
-/// Answers [`RpcRequest::GetVoters`].
-pub(crate) fn answer(node: &Node) -> (RpcResponse, Vec<u8>) {
-    let voters = node.consensus().status().borrow().voters.clone();
-    (RpcResponse::Voters(voters), message::encode(&own_statement(node), &[]))
-}
-
-fn own_statement(node: &Node) -> Statement {
+/// The statement of this node.
+pub(crate) fn own_statement(node: &Node) -> Statement {
     Statement { log_end: node.consensus().log_end(), copies: node.ownership().replica_slots().to_ranges() }
 }

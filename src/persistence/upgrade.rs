@@ -63,6 +63,8 @@ pub struct Program {
 pub struct Settings {
     parameters: Vec<ChangedParameter>,
     users: LocalUsers,
+    /// The rules of PREFIX SET, one on each line.
+    rules: String,
     primary: Option<ChangedPrimary>,
 }
 
@@ -226,22 +228,19 @@ impl Program {
 fn save_settings(hub: &Hub) -> io::Result<File> {
     let address = hub.persistence.status().primary.as_ref().map(|link| (link.host.clone(), link.port));
     let primary = (address != hub.config.load().replicaof.0).then_some(ChangedPrimary { address });
+    let rules = hub.rules.of_commands(|present| print_lines(&present.rules));
     let settings =
-        Settings { parameters: hub.config.changed_parameters(), users: LocalUsers::of(hub), primary };
+        Settings { parameters: hub.config.changed_parameters(), users: LocalUsers::of(hub), rules, primary };
     let mut file = OS.memory_file("larder-settings")?;
     file.write_all(&postcard::to_allocvec(&settings).map_err(io::Error::other)?)?;
-    // The rules follow as text, so a release without rules reads and writes the same file.
-    file.write_all(hub.rules.of_commands(|present| print_lines(&present.rules)).as_bytes())?;
     file.rewind()?;
     Ok(file)
 }
 
-/// Returns the settings, and the rules of PREFIX SET if there are any.
-fn load_settings(descriptor: Option<OwnedFd>) -> anyhow::Result<(Settings, Option<String>)> {
+fn load_settings(descriptor: Option<OwnedFd>) -> anyhow::Result<Settings> {
     let mut bytes = Vec::new();
     File::from(descriptor.context("they are missing")?).read_to_end(&mut bytes)?;
-    let (settings, rules) = postcard::take_from_bytes(&bytes)?;
-    Ok((settings, (!rules.is_empty()).then(|| String::from_utf8_lossy(rules).into_owned())))
+    Ok(postcard::from_bytes(&bytes)?)
 }
 
 /// Repeats the CONFIG SET of the earlier program, except for parameters that have changed in the configuration since.
@@ -309,11 +308,19 @@ pub fn inherit() -> anyhow::Result<Inherited> {
         fcntl_setfd(descriptor, FdFlags::CLOEXEC)
             .context("cannot keep the sockets of the earlier program")?;
     }
-    let (Settings { parameters, users, primary }, rules) =
+    let Settings { parameters, users, rules, primary } =
         load_settings(descriptors.pop()).context("cannot read the settings of the earlier program")?;
     let snapshot = if kind == WITH_SNAPSHOT { descriptors.pop().map(File::from) } else { None };
     let listeners = descriptors.into_iter().map(TcpListener::from).collect();
-    Ok(Inherited { listeners, snapshot, parameters, users: Some(users), rules, primary, failure })
+    Ok(Inherited {
+        listeners,
+        snapshot,
+        parameters,
+        users: Some(users),
+        rules: Some(rules),
+        primary,
+        failure,
+    })
 }
 
 /// Writes a snapshot to a file without a name, in memory.

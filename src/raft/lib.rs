@@ -307,7 +307,6 @@ impl Consensus {
             return Err(ProposeError::Timeout);
         }
         let raft = self.raft();
-        let change = self.shared.table.borrow().keeping_stopped_copies(change);
         match self.with_rng_seed(raft.client_write(Proposal(change))).await {
             Ok(response) => response.data.0.ok_or(ProposeError::Lost),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {

@@ -59,8 +59,6 @@ impl fmt::Display for Proposal {
             TableChange::PlaceDatabase(_) => "place database",
             TableChange::MoveDatabase { .. } => "move database",
             TableChange::Resume { .. } => "resume",
-            TableChange::SetStopped(_) => "set stopped",
-            TableChange::Return { .. } => "return",
         })
     }
 }

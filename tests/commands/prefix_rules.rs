@@ -71,12 +71,10 @@ fn only_named_keys_may_end_early() {
 
 #[test]
 fn a_configuration_that_would_end_all_keys_early_names_the_rule_to_write() {
-    for flags in [["--ttl-jitter", "10"], ["--prefix-rule", r#""" GUARD yes JITTER 10"#]] {
-        let mut larder = std::process::Command::new(LARDER);
-        let output = larder.arg("--print-config").args(flags).output().expect("larder runs");
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains("page: JITTER 10"), "{error}");
-    }
+    let flags = ["--print-config", "--prefix-rule", r#""" GUARD yes JITTER 10"#];
+    let output = std::process::Command::new(LARDER).args(flags).output().expect("larder runs");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("page: JITTER 10"), "{error}");
 }
 
 #[test]

@@ -58,19 +58,13 @@ impl SlotTable {
         Member { joined_at: self.version + 1, absence: None, ..member.clone() }
     }
 
-    /// Executes [`Join`](super::TableChange::Join), [`Resume`](super::TableChange::Resume) and
-    /// [`Return`](super::TableChange::Return).
-    pub(super) fn join(
-        &mut self,
-        member: &Member,
-        predecessor: Option<u64>,
-        copies: StoppedCopies,
-    ) -> Result<(), ChangeError> {
+    /// Executes [`Join`](super::TableChange::Join) and [`Resume`](super::TableChange::Resume).
+    pub(super) fn join(&mut self, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
         if !member.levels.contains(self.level) {
             return Err(ChangeError::FormatLevel(self.level));
         }
         match self.members.binary_search_by_key(&member.id, |member| member.id) {
-            Ok(at) => self.rejoin(at, member, predecessor, copies)?,
+            Ok(at) => self.rejoin(at, member, predecessor)?,
             Err(_) if self.members.len() >= CLUSTER_NODES_MAX => return Err(ChangeError::TooManyNodes),
             Err(at) => {
                 self.renumber_members(|index| index + u16::from(usize::from(index) >= at));
@@ -90,13 +84,7 @@ impl SlotTable {
         Ok(())
     }
 
-    fn rejoin(
-        &mut self,
-        at: usize,
-        member: &Member,
-        predecessor: Option<u64>,
-        copies: StoppedCopies,
-    ) -> Result<(), ChangeError> {
+    fn rejoin(&mut self, at: usize, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
         let known = &self.members[at];
         if member.incarnation < known.incarnation {
             return Err(ChangeError::Stale);
@@ -119,7 +107,7 @@ impl SlotTable {
         }
         // Its streams have ended, so its copies and those of its slots must be compared again.
         let version = self.version + 1;
-        if copies == StoppedCopies::Stay {
+        if predecessor.is_some() {
             self.edit_all(|slot| {
                 if usize::from(slot.owner) == at || slot.in_sync.contains(&(at as u16)) {
                     slot.decided_at = version;
@@ -127,7 +115,7 @@ impl SlotTable {
             });
             return Ok(());
         }
-        self.end_streams_to(at, copies);
+        self.end_streams_to(at, StoppedCopies::Leave);
         self.edit_all(|slot| {
             if usize::from(slot.owner) == at {
                 slot.in_sync = NO_REPLICAS;
@@ -162,12 +150,8 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Executes [`SetAbsent`](super::TableChange::SetAbsent) and [`SetStopped`](super::TableChange::SetStopped).
-    pub(super) fn set_absent(
-        &mut self,
-        absences: &[NewAbsence],
-        copies: StoppedCopies,
-    ) -> Result<(), ChangeError> {
+    /// Executes [`SetAbsent`](super::TableChange::SetAbsent).
+    pub(super) fn set_absent(&mut self, absences: &[NewAbsence]) -> Result<(), ChangeError> {
         let mut changed = Vec::new();
         for &NewAbsence { id, joined_at, state, since_ms, wait_s } in absences {
             let is_meant =
@@ -191,7 +175,7 @@ impl SlotTable {
         }
         for at in changed {
             let has_snapshot = self.members[at].is_restarting();
-            self.end_streams_to(at, if has_snapshot { copies } else { StoppedCopies::Leave });
+            self.end_streams_to(at, if has_snapshot { StoppedCopies::Stay } else { StoppedCopies::Leave });
         }
         self.note_changed_members();
         Ok(())

@@ -43,7 +43,6 @@ use in_sync::ReplicaChange;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
 use settings::{AgreedSettings, SettingChanges};
-use stopped::StoppedCopies;
 
 pub use databases::NewDatabase;
 pub(super) use entries::SlotEntry;
@@ -102,13 +101,14 @@ pub enum TableChange {
     /// Adds a member, ends its absence, replaces its process by one without keys, or updates its properties.
     Join(Member),
     /// As `Join`, for a process with the last snapshot of its `predecessor`. It inherits the slots and copies of that
-    /// incarnation (R15).
+    /// incarnation (R15). It stays in sync, and so do the replicas of its slots.
     Resume { member: Member, predecessor: u64 },
     /// Removes a drained member.
     Leave { id: NodeId, incarnation: u64 },
     /// Announces or cancels a drain or a restart.
     SetMemberState { id: NodeId, incarnation: u64, state: MembershipState },
-    /// Records that processes serve no more: their leases have expired, or they have stopped for good.
+    /// Records that processes serve no more: their leases have expired, or they have stopped for good. Members that
+    /// restart stay in sync (R6).
     SetAbsent(Vec<NewAbsence>),
     /// Ends the wait for an absent member, so that its slots may start empty.
     EndWait {
@@ -163,10 +163,6 @@ pub enum TableChange {
     PlaceDatabase(NewDatabase),
     /// Sets the target of a database that has been used, by the number of its slot.
     MoveDatabase { slot: u16, to: NodeId },
-    /// As `SetAbsent`, but members that restart stay in sync. See [`SlotTable::keeping_stopped_copies`].
-    SetStopped(Vec<NewAbsence>),
-    /// As `Resume`, but the member stays in sync, and so do the replicas of its slots.
-    Return { member: Member, predecessor: u64 },
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -253,19 +249,13 @@ impl SlotTable {
             TableChange::Bootstrap { cluster, members, replicas } => {
                 self.bootstrap(*cluster, members, *replicas)?
             }
-            TableChange::Join(member) => self.join(member, None, StoppedCopies::Leave)?,
-            TableChange::Resume { member, predecessor } => {
-                self.join(member, Some(*predecessor), StoppedCopies::Leave)?
-            }
-            TableChange::Return { member, predecessor } => {
-                self.join(member, Some(*predecessor), StoppedCopies::Stay)?
-            }
+            TableChange::Join(member) => self.join(member, None)?,
+            TableChange::Resume { member, predecessor } => self.join(member, Some(*predecessor))?,
             TableChange::Leave { id, incarnation } => self.leave(process(id, incarnation))?,
             TableChange::SetMemberState { id, incarnation, state } => {
                 self.set_member_state(process(id, incarnation), *state)?
             }
-            TableChange::SetAbsent(absences) => self.set_absent(absences, StoppedCopies::Leave)?,
-            TableChange::SetStopped(absences) => self.set_absent(absences, StoppedCopies::Stay)?,
+            TableChange::SetAbsent(absences) => self.set_absent(absences)?,
             TableChange::EndWait { id, absence, forgets } => self.end_wait(*id, *absence, *forgets)?,
             TableChange::Place(placement) => self.place(placement)?,
             TableChange::SetReplicas(replicas) => self.set_replicas(*replicas)?,

@@ -3,14 +3,9 @@
 //! Neither its absence nor its return removes it from the in-sync members. Only the primary does, before it acknowledges
 //! a write. After the return it compares the copy in place, and then proposes it once more. So nodes may stop and start
 //! in any order without losing a copy.
-//!
-//! A node of format level 1 knows neither these changes nor that duty of a primary. It cannot join a cluster that uses them.
 
-use super::{Member, SlotRange, SlotTable, TableChange};
+use super::{Member, SlotRange, SlotTable};
 use crate::slot_set::SlotSet;
-
-/// The format level from which a cluster keeps the copies of stopped members.
-const LEVEL: u16 = 2;
 
 /// The effect of an absence or a return on the in-sync members.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,16 +15,6 @@ pub(super) enum StoppedCopies {
 }
 
 impl SlotTable {
-    /// The form of a change that the leader proposes.
-    pub fn keeping_stopped_copies(&self, change: TableChange) -> TableChange {
-        match change {
-            _ if self.level < LEVEL => change,
-            TableChange::SetAbsent(absences) => TableChange::SetStopped(absences),
-            TableChange::Resume { member, predecessor } => TableChange::Return { member, predecessor },
-            _ => change,
-        }
-    }
-
     /// The slots whose primary has yet to propose the copy of a member again, because one of the two has returned.
     pub fn uncompared_slots(&self, replica: &Member) -> SlotSet {
         self.slots_where(|range| self.awaits_comparison(range, replica))
@@ -58,7 +43,7 @@ mod tests {
     use larder_base::slot::SLOT_COUNT;
 
     fn propose(table: &mut SlotTable, change: impl FnOnce(&SlotTable) -> TableChange) {
-        let change = table.keeping_stopped_copies(change(table));
+        let change = change(table);
         commit(table, &change);
     }
 

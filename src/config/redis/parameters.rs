@@ -154,12 +154,6 @@ const REFUSED: &[Lacking] = &[
     lacking(&["loadmodule"], &[], "there are no modules; keep a Redis for the data that needs one"),
     lacking(&["sentinel"], &[], "a cluster fails over without Sentinel; its clients can use `sentinel-port`"),
     lacking(&["daemonize"], &["no"], "the server runs in the foreground; start it by systemd, or with `&`"),
-    lacking(
-        &["ttl-jitter"],
-        &["0"],
-        "it would also end sessions, locks and revoked tokens early; give only the cached copies a rule, as in \
-         `prefix-rule \"page: JITTER 10\"`",
-    ),
     lacking(&["rdma-port"], &["0"], "there is no RDMA; use `port`"),
     lacking(&["import-mode"], &["no"], "keys would expire and be evicted; copy them with `larder import`"),
     lacking(&["unixsocketgroup"], &[""], "give the socket's directory that group and the setgid bit"),

@@ -57,12 +57,9 @@ impl EventKind {
                 | Self::Changed
                 | Self::EvictingYoungKeys
                 | Self::ClientCutOff
-        ) || self.is_about_link()
-    }
-
-    /// Whether it is [`Self::LinkBroken`] or [`Self::LinkRestored`].
-    pub fn is_about_link(self) -> bool {
-        matches!(self, Self::LinkBroken | Self::LinkRestored)
+                | Self::LinkBroken
+                | Self::LinkRestored
+        )
     }
 }
 

@@ -33,7 +33,6 @@ pub struct Overview {
     /// The sum of all nodes. `keys` counts no replicas, and `p99_us` is that of the slowest node.
     pub total: Load,
     /// The sum of all nodes.
-    #[serde(default)]
     pub compression: CompressionEffect,
     /// The sum of the nodes that have a flash tier; `None` if there are none. `read_us` is that of the slowest node.
     pub flash: Option<FlashUse>,
@@ -56,7 +55,6 @@ pub struct Overview {
     /// The largest first.
     pub prefixes: Vec<PrefixRow>,
     /// Those with the most time lost in wait timeouts come first.
-    #[serde(default)]
     pub waits: Vec<WaitRow>,
     /// The largest first, from a sample.
     pub largest_keys: Vec<LargeKey>,
@@ -210,7 +208,6 @@ pub struct NodeRow {
     /// Hash slots of which it is an in-sync replica.
     pub replica_slots: u32,
     pub load: Option<Load>,
-    #[serde(default)]
     pub compression: CompressionEffect,
     /// `None` without a flash tier, and if the node does not answer.
     pub flash: Option<FlashUse>,
@@ -330,10 +327,8 @@ pub struct Advice {
     /// The curve in complete sentences, or the reason why there is none yet. The gain of compression follows if that is off.
     pub sentences: Vec<String>,
     /// Whether a node still estimates the gain of compression, so that a later overview will have more sentences.
-    #[serde(default)]
     pub is_incomplete: bool,
     /// Sentences on the prefixes for which GUARD has had wait timeouts, or has stopped waiting.
-    #[serde(default)]
     pub waits: Vec<String>,
     pub rules: Vec<SuggestedRule>,
 }

@@ -38,11 +38,7 @@ pub struct Report {
     pub slow_commands: Vec<SlowCommand>,
     pub clients: Vec<BusyClient>,
     pub setup: Setup,
-    /// The frozen form of a report lacks it, so it travels behind that. A node that does not know it ignores the rest.
-    #[serde(skip)]
     pub waits: Vec<WaitRow>,
-    /// It travels behind `waits`, in the same way.
-    #[serde(skip)]
     pub storage: Storage,
 }
 
@@ -50,14 +46,12 @@ impl Report {
     /// The report as it travels between nodes.
     pub fn encode(&self) -> Vec<u8> {
         // Encoding simple fields into memory cannot fail.
-        postcard::to_allocvec(&(self, &self.waits, &self.storage)).unwrap_or_default()
+        postcard::to_allocvec(self).unwrap_or_default()
     }
 
     /// Reads the result of [`Self::encode`]; `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
-        let (waits, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-        Some(Self { waits, storage: postcard::from_bytes(rest).unwrap_or_default(), ..report })
+        postcard::from_bytes(bytes).ok()
     }
 }
 

@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::node::Node;
+use crate::rpc::abridged;
 use crate::rpc::message::{self, RpcRequest};
 use crate::tick;
 use crate::transport::pool::{Destination, Occupant};
@@ -68,7 +69,8 @@ pub(crate) async fn is_admitted(node: &Node, process: NodeProcess) -> bool {
 /// Decides on a connection of the process at `address`. A refused one gets the slot table, which shows it the reason.
 pub(crate) async fn admit(node: Arc<Node>, process: NodeProcess, address: SocketAddr) -> bool {
     let is_admitted = is_admitted(&node, process).await;
-    if !is_admitted && let Ok(table) = postcard::to_allocvec(&*node.ownership().table()) {
+    if !is_admitted {
+        let table = abridged::encode(&node.ownership().table(), None);
         let update = message::encode(&RpcRequest::TableUpdate, &table);
         node.rpc().pool().notify(Destination::node(address, process.id), update);
     }

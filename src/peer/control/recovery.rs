@@ -30,7 +30,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
-use crate::rpc::message::{RpcRequest, RpcResponse, decode_table};
+use crate::rpc::abridged;
+use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
 use larder_base::limits::PEER_BACKOFF_MS;
 use larder_cluster::id::NodeId;
@@ -85,7 +86,7 @@ fn response_timeout(node: &Node) -> Duration {
 
 /// Sends `table` to all other members, and installs later tables from their responses.
 async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
-    let encoded: Arc<[u8]> = postcard::to_allocvec(table).unwrap_or_default().into();
+    let encoded: Arc<[u8]> = abridged::encode(table, None).into();
     let limit = response_timeout(node);
     let mut requests = JoinSet::new();
     for id in table.present().map(|member| member.id).filter(|id| *id != node.id()) {
@@ -103,9 +104,9 @@ async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
     }
     while let Some(reply) = requests.join_next().await {
         if let Ok(Ok(reply)) = reply
-            && let Some(later) = decode_table(&reply.payload)
+            && let Some(later) = node.tables().decode(&reply.payload)
         {
-            node.tables().install(Arc::new(later));
+            node.tables().install(later);
         }
     }
 }
@@ -116,12 +117,12 @@ pub(crate) fn handle_announcement(
     leader: NodeId,
     payload: &[u8],
 ) -> (RpcResponse, Vec<u8>) {
-    let Some(table) = decode_table(payload) else { return (RpcResponse::Malformed, Vec::new()) };
+    let Some(table) = node.tables().decode(payload) else { return (RpcResponse::Malformed, Vec::new()) };
     let newest = node.ownership().table();
     if newest.generation > table.generation {
-        return (RpcResponse::Table, postcard::to_allocvec(&*newest).unwrap_or_default());
+        return (RpcResponse::Table, abridged::encode(&newest, None));
     }
-    node.tables().install(Arc::new(table));
+    node.tables().install(table);
     node.tables().leader_hint().set_leader(node.id(), Some(leader));
     (RpcResponse::Done, Vec::new())
 }

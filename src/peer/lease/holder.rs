@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::node::Node;
-use crate::rpc::abridged::ABRIDGED;
 use crate::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, voters_digest};
 use crate::tick;
 use larder_hub::cluster::counters::increment;
@@ -152,13 +151,13 @@ async fn send_request(
     let tables = node.tables();
     let leader = tables.probable_leader()?;
     if leader == node.id() {
-        return Some(node.handle_lease_request(request, ABRIDGED).await);
+        return Some(node.handle_lease_request(request).await);
     }
     let timeout = Duration::from_nanos(node.local().lease_ns());
     let message = RpcRequest::RenewLease(request);
     let direct = match path {
-        RenewalPath::Direct => Some(node.rpc().call(leader, &message, ABRIDGED, timeout).await),
-        RenewalPath::Bulk => Some(node.rpc().call_bulk(leader, &message, ABRIDGED, timeout).await),
+        RenewalPath::Direct => Some(node.rpc().call(leader, &message, &[], timeout).await),
+        RenewalPath::Bulk => Some(node.rpc().call_bulk(leader, &message, &[], timeout).await),
         RenewalPath::Relayed => None,
     };
     let reply = match direct {
@@ -169,7 +168,7 @@ async fn send_request(
                 tables.leader_hint().set_leader(leader, None);
             }
             let relay = tables.next_relay(leader)?;
-            let reply = node.rpc().call(relay, &message, ABRIDGED, timeout).await.ok()?;
+            let reply = node.rpc().call(relay, &message, &[], timeout).await.ok()?;
             if matches!(reply.response, RpcResponse::LeaseGranted { .. }) {
                 tables.leader_hint().set_relay(relay);
             }

@@ -127,7 +127,7 @@ async fn fetch_responses(node: &Node, from: NodeProcess) {
     while tables.wait_for(|table| table.is_link_broken(from.id, node.id())).await.is_ok() {
         let reply = node.rpc().call(from.id, &request, &[], limit).await;
         match reply.as_ref().ok().and_then(|reply| message::decode::<RpcRequest>(&reply.payload)) {
-            Some((response, payload)) => node.streams().receive_applied(from, &response, payload),
+            Some((response, _)) => node.streams().receive_applied(from, &response),
             None => sleep(Duration::from_millis(RETRY_MS)).await,
         }
     }

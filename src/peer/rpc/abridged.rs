@@ -1,17 +1,13 @@
 //! Abridged slot tables: without the large settings that the receiver has already, such as function libraries.
 //!
 //! The receiver takes them from its own table, if that has the same version of them. Otherwise it cannot decode the
-//! payload, and gets the table with its next lease. So does a release that knows only whole tables.
+//! payload, and gets the table with its next lease.
 
 use std::sync::Arc;
 
-use super::message::decode_table;
 use larder_cluster::slot_table::settings::AgreedSettings;
 use larder_cluster::slot_table::{SlotTable, TableVersion};
 
-/// The begin of an abridged table, with which no whole one begins. As the payload of a request, it allows an abridged
-/// table in the response.
-pub const ABRIDGED: &[u8] = &[0xFF; 3];
 /// The settings of a kind are always sent if they are smaller.
 const OMITTED_MIN_BYTES: usize = 2 * 1024;
 
@@ -26,19 +22,14 @@ pub fn encode(table: &SlotTable, known: Option<TableVersion>) -> Vec<u8> {
             omitted.push(kind.clone());
         }
     }
-    let encoded = match omitted.is_empty() {
-        true => postcard::to_allocvec(table),
-        false => postcard::to_extend(&(abridged, omitted), ABRIDGED.to_vec()),
-    };
-    encoded.unwrap_or_default()
+    postcard::to_allocvec(&(abridged, omitted)).unwrap_or_default()
 }
 
 /// Decodes and validates a whole or abridged table. `own` is the table of this node.
 pub fn decode(payload: &[u8], own: &SlotTable) -> Option<SlotTable> {
-    let Some(abridged) = payload.strip_prefix(ABRIDGED) else { return decode_table(payload) };
-    let (mut table, omitted): (SlotTable, Vec<String>) = postcard::from_bytes(abridged).ok()?;
+    let (mut table, omitted): (SlotTable, Vec<String>) = postcard::from_bytes(payload).ok()?;
     // A version names the same settings only within one generation of one cluster.
-    if table.cluster != own.cluster || table.generation != own.generation {
+    if !omitted.is_empty() && (table.cluster != own.cluster || table.generation != own.generation) {
         return None;
     }
     for kind in omitted {
@@ -51,7 +42,7 @@ pub fn decode(payload: &[u8], own: &SlotTable) -> Option<SlotTable> {
 
 #[cfg(test)]
 mod tests {
-    use super::{OMITTED_MIN_BYTES, SlotTable, decode, decode_table, encode};
+    use super::{OMITTED_MIN_BYTES, SlotTable, decode, encode};
     use larder_cluster::slot_table::TableChange;
     use larder_cluster::slot_table::examples::table_of;
     use larder_cluster::slot_table::settings::SettingChanges;
@@ -76,9 +67,9 @@ mod tests {
         assert!(abridged.len() < OMITTED_MIN_BYTES);
         assert_eq!(decode(&abridged, &second).as_ref(), Some(&third));
         assert_eq!(decode(&abridged, &first), None);
-        assert_eq!(decode_table(&abridged), None, "a release that knows only whole tables");
+        assert_eq!(decode(b"no table", &second), None);
         for known in [None, Some(first.full_version())] {
-            assert_eq!(decode_table(&encode(&third, known)).as_ref(), Some(&third));
+            assert_eq!(decode(&encode(&third, known), &SlotTable::default()).as_ref(), Some(&third));
         }
     }
 }

@@ -7,9 +7,11 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::bootstrap;
 use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::{ChangeResult, SlotTable, TableChange, TableVersion};
+use larder_cluster::slot_table::witnesses::Statement;
+use larder_cluster::slot_table::{ChangeResult, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
 use larder_store::transfer::digest::KeyDigest;
 use larder_store::transfer::incoming::LostKey;
@@ -18,8 +20,6 @@ use larder_store::transfer::incoming::LostKey;
 const MESSAGE_TAG: u8 = b'N';
 /// Length of the tag and of the length field.
 const HEADER_BYTES: usize = 5;
-/// The payload of [`RpcRequest::Applied`] from a replica that has no room for further data. Otherwise it is empty.
-pub(crate) const REPLICA_IS_FULL: &[u8] = b"full";
 
 /// Request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,9 +62,10 @@ pub enum RpcRequest {
     RenewLease(LeaseRequest),
     /// A slot table change for the leader.
     Propose(TableChange),
-    /// Request for the current voters. The payload of the response is the node's statement as a
-    /// [witness](larder_cluster::slot_table::witnesses).
+    /// Request for the current voters.
     GetVoters,
+    /// Request for the node's statement as a [witness](larder_cluster::slot_table::witnesses).
+    GetStatement,
     /// Request for a newer slot table.
     FetchTable { newer_than: TableVersion },
     /// A slot table, in the payload. As a notification it was just committed; as a request it comes from a
@@ -119,6 +120,8 @@ pub enum RpcRequest {
         first_missing: u64,
         /// Bytes that the replica asks its primaries to free.
         pressure_bytes: u64,
+        /// The replica has no room for further data.
+        is_full: bool,
         /// The replica refuses all further messages of this stream.
         is_refused: bool,
     },
@@ -153,8 +156,9 @@ pub enum RpcRequest {
     /// Request for the checksums of these keys in the replica's copy of a slot.
     KeyChecksums { slot: u16, names: Vec<Vec<u8>>, seed: u64 },
     /// Request for the node's [report](larder_hub::overview::report), which is the payload of the response.
-    /// As a notification, its payload is the sender's [progress](larder_cluster::absences::SnapshotProgress).
     GetReport,
+    /// The sender saves or loads a snapshot. This is a notification.
+    Progress(SnapshotProgress),
 }
 
 impl RpcRequest {
@@ -196,6 +200,7 @@ pub enum RpcResponse {
     /// Result of a slot table change.
     Proposed(ChangeResult),
     Voters(Vec<NodeId>),
+    Statement(Statement),
     /// A newer slot table, in the payload.
     Table,
     /// The request failed, for this reason.
@@ -252,16 +257,9 @@ pub fn decode<T: DeserializeOwned>(message: &[u8]) -> Option<(T, &[u8])> {
     Some((postcard::from_bytes(header).ok()?, payload))
 }
 
-/// Decodes and validates a slot table from a payload.
-pub(crate) fn decode_table(payload: &[u8]) -> Option<SlotTable> {
-    let table: SlotTable = postcard::from_bytes(payload).ok()?;
-    table.validate().ok()?;
-    Some(table)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{RpcRequest, RpcResponse, decode, decode_table, encode};
+    use super::{RpcRequest, RpcResponse, decode, encode};
 
     #[test]
     fn messages_survive_a_round_trip() {
@@ -274,6 +272,5 @@ mod tests {
             assert_eq!(decode::<RpcRequest>(&message[..length]), None, "cut to {length} bytes");
         }
         assert_eq!(decode::<RpcResponse>(&[255; 40]), None);
-        assert_eq!(decode_table(b"no table"), None);
     }
 }

@@ -53,7 +53,7 @@ pub async fn report(
         let mut addresses: BTreeSet<SocketAddr> = seeds.addresses().borrow().iter().copied().collect();
         addresses.extend(saved.table.members.iter().map(|member| member.peer_address));
         addresses.remove(&config.peer_address);
-        let report = message::encode(&RpcRequest::GetReport, &message::encode(&progress(hub), &[]));
+        let report = message::encode(&RpcRequest::Progress(progress(hub)), &[]);
         for address in addresses {
             // A connection replaces the last one of its class, and a stopped node still votes over that for control.
             pool.notify(Destination::from(address).with_class(LinkClass::Bulk), report.clone());

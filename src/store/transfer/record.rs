@@ -34,7 +34,7 @@ use crate::value::PackedEncoding;
 use larder_base::slot::Slot;
 
 /// The first format level with [`BodyKind::Spilled`].
-pub const SPILL_LEVEL: u16 = 2;
+pub const SPILL_LEVEL: u16 = 1;
 /// Longest key and value together in one record, and the longest part of a split entry.
 pub const PART_BYTES: usize = 256 * 1024;
 /// Values from this size on take more than some milliseconds to copy, encode or decode. A replication thread leaves

@@ -346,14 +346,13 @@ impl Absences {
         let wait_s = u32::from(self.has(Rule::Wait));
         let absence = |node: &usize| {
             let &Member { id, joined_at, state: membership, .. } = state.member(*node);
+            // Without the rule, a stop counts as a failure, which ends the member's copies.
+            let membership = if self.has(Rule::KeepStoppedCopies) { membership } else { MembershipState::Active };
             let is_silent = state.member(*node).is_present() && !self.is_working(state, *node);
             is_silent.then_some(NewAbsence { id, joined_at, state: membership, since_ms: 0, wait_s })
         };
         let absences = nodes.iter().map(absence).collect::<Option<_>>()?;
-        state.apply(&match self.has(Rule::KeepStoppedCopies) {
-            true => TableChange::SetStopped(absences),
-            false => TableChange::SetAbsent(absences),
-        })
+        state.apply(&TableChange::SetAbsent(absences))
     }
 
     /// Executes an action; `None` if it is not possible.
@@ -388,7 +387,7 @@ impl Absences {
                 (state.nodes[node].phase == Phase::Running && !state.is_listed(node)).then_some(())?;
                 let member = member(node, state.nodes[node].incarnation);
                 let change = match state.nodes[node].predecessor.take() {
-                    Some(predecessor) => TableChange::Return { member, predecessor },
+                    Some(predecessor) => TableChange::Resume { member, predecessor },
                     None => TableChange::Join(member),
                 };
                 state.apply(&change)?

@@ -123,8 +123,8 @@ fn a_damaged_or_foreign_file_prevents_the_start() {
 fn the_previous_release_reads_the_file_until_the_level_rises() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join(STATE_FILE);
-    let new = FormatLevels::default();
-    let old = FormatLevels::of_release(new.newest - 1);
+    let old = FormatLevels::default();
+    let new = FormatLevels::of_release(old.newest + 1);
     for known in [old, new, old] {
         open_as(known, dir.path(), 1).expect("a level that both releases read");
     }

@@ -116,8 +116,6 @@ const BANS: &[Ban] = &[
             "src/command/scripting/function/shared.rs",
             "src/hub/overview/report.rs",
             "src/peer/control/bootstrap_files.rs",
-            "src/peer/control/duplicate_nodes.rs",
-            "src/peer/control/recovery.rs",
             "src/raft/network.rs",
             "src/raft/state_file.rs",
             "src/raft/storage.rs",

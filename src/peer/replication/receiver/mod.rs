@@ -27,7 +27,7 @@ use crate::replication::copy_target::IncomingCopy;
 use crate::replication::error::RequestRefused;
 use crate::replication::stream::MESSAGE_BYTES;
 use crate::rpc::client::RpcClient;
-use crate::rpc::message::{self, CopyRequest, REPLICA_IS_FULL, RpcRequest, RpcResponse};
+use crate::rpc::message::{self, CopyRequest, RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
 use crate::task_yield::FlashAllowance;
@@ -78,8 +78,8 @@ struct Primary {
     last_copy: AtomicU64,
     /// Memory that the first copy in progress needs.
     expected_bytes: AtomicU64,
-    /// The last response to its changes and its payload, until it is fetched.
-    response: Mutex<Option<(RpcRequest, &'static [u8])>>,
+    /// The last response to its changes, until it is fetched.
+    response: Mutex<Option<RpcRequest>>,
     has_responded: Notify,
 }
 
@@ -194,8 +194,8 @@ impl ReplicaReceiver {
     pub(crate) async fn next_response(&self, from: NodeProcess) -> Option<Vec<u8>> {
         let primary = self.primary(from)?;
         timeout(Duration::from_millis(RESPONSE_WAIT_MS), primary.has_responded.notified()).await.ok()?;
-        let (response, payload) = primary.response.lock().take()?;
-        Some(message::encode(&response, payload))
+        let response = primary.response.lock().take()?;
+        Some(message::encode(&response, &[]))
     }
 
     fn prepare_hand_over(
@@ -454,14 +454,14 @@ impl ReplicaReceiver {
                 missing: copies.missing.clone(),
                 first_missing: copies.first_missing,
                 pressure_bytes,
+                is_full,
                 is_refused,
             };
             drop(copies);
             // If it is lost, the next one has the same, or the primary opens another stream.
-            let payload = if is_full { REPLICA_IS_FULL } else { &[] };
-            self.rpc.notify(from, &response, payload);
+            self.rpc.notify(from, &response, &[]);
             // The primary fetches the response if this node cannot connect to it.
-            *primary.response.lock() = Some((response, payload));
+            *primary.response.lock() = Some(response);
             primary.has_responded.notify_one();
             if is_refused {
                 // The lock of the copies is free, so the next stream may have its queue in place already.

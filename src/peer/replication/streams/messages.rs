@@ -6,7 +6,7 @@ use tokio::sync::Notify;
 
 use super::ReplicaStreams;
 use crate::replication::stream::Stream;
-use crate::rpc::message::{self, REPLICA_IS_FULL, RpcRequest, RpcResponse};
+use crate::rpc::message::{self, RpcRequest, RpcResponse};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
@@ -102,7 +102,7 @@ impl ReplicaStreams {
     }
 
     /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
-    pub(crate) fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest, payload: &[u8]) {
+    pub(crate) fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest) {
         let RpcRequest::Applied {
             stream: number,
             messages,
@@ -110,6 +110,7 @@ impl ReplicaStreams {
             missing,
             first_missing,
             pressure_bytes,
+            is_full,
             is_refused,
         } = notification
         else {
@@ -126,7 +127,7 @@ impl ReplicaStreams {
                 return 0;
             }
             // Clients must be refused before the replies that wait for these messages make them send more.
-            self.hub.replication.set_full(from.id, payload == REPLICA_IS_FULL);
+            self.hub.replication.set_full(from.id, *is_full);
             // The replica repeats its lost keys until a message confirms them, and each must be sent only once.
             let end = first_missing.saturating_add(missing.len() as u64);
             let known = stream.known_missing;

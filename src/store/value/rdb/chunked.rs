@@ -9,7 +9,6 @@
 use super::write::{FieldLayout, put_element, put_length};
 use super::{Dialect, MalformedValue, decode, kind};
 use crate::value::hash::{FieldExpiryUpdate, HashRef};
-use crate::value::list::List;
 use crate::value::rdb::list_delta;
 use crate::value::rdb::stream_delta::{self, PartBounds};
 use crate::value::stream::Stream;
@@ -180,18 +179,18 @@ pub fn append_part(
     thresholds: &Thresholds,
     clock_offset_ms: i64,
 ) -> Option<Value> {
-    let first = match part.first() {
-        None => return whole,
-        Some(&kind::LIST_DELTA) => List::new().into_value(),
-        Some(&kind::STREAM_PART) => Box::<Stream>::default().into_value(),
+    match part.first() {
+        None => whole,
+        Some(&kind::STREAM_PART) => {
+            let mut whole = whole.unwrap_or_else(|| Box::<Stream>::default().into_value());
+            apply_delta(&mut whole, part, clock_offset_ms).is_ok_and(|fits| fits).then_some(whole)
+        }
         Some(_) => {
             let part = decode(part, thresholds).ok()?.with_clock_offset(clock_offset_ms);
             let Some(mut whole) = whole else { return Some(part) };
-            return merge(&mut whole, part, thresholds).then_some(whole);
+            merge(&mut whole, part, thresholds).then_some(whole)
         }
-    };
-    let mut whole = whole.unwrap_or(first);
-    apply_delta(&mut whole, part, clock_offset_ms).is_ok_and(|fits| fits).then_some(whole)
+    }
 }
 
 /// Applies a delta to the copy of a list or stream. Returns false if it does not match the copy, which may then be
@@ -205,7 +204,7 @@ pub(super) fn apply_delta(
     clock_offset_ms: i64,
 ) -> Result<bool, MalformedValue> {
     match (copy, bytes.first()) {
-        (Value::List(list), Some(&(kind::LIST_EDIT | kind::LIST_DELTA))) => list_delta::apply(list, bytes),
+        (Value::List(list), Some(&kind::LIST_EDIT)) => list_delta::apply(list, bytes),
         (Value::Stream(stream), Some(&kind::STREAM_PART)) => {
             stream_delta::apply(stream, bytes, clock_offset_ms).map(|()| true)
         }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! delta   number of names · names · type byte and body, if any element is present
-//!       | LIST_DELTA … | LIST_EDIT … | STREAM_PART …   (a number never begins with these bytes)
+//!       | LIST_EDIT … | STREAM_PART …   (a number never begins with these bytes)
 //! ```
 
 use super::read::RdbReader;
@@ -128,7 +128,7 @@ impl<'a> CollectionDelta<'a> {
     /// # Errors
     /// [`MalformedValue`] if the bytes are invalid.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, MalformedValue> {
-        if let Some(&(kind::LIST_DELTA | kind::LIST_EDIT | kind::STREAM_PART)) = bytes.first() {
+        if let Some(&(kind::LIST_EDIT | kind::STREAM_PART)) = bytes.first() {
             return Ok(Self::Chunked(bytes));
         }
         let mut reader = RdbReader::new(bytes);

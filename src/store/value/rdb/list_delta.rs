@@ -1,17 +1,15 @@
 //! Encoding of the parts and the edits of a large list (`list/quicklist/edit.rs`).
 //!
 //! ```text
-//! edit     LIST_EDIT · number of elements before the edit · steps that count elements
-//! delta    LIST_DELTA · tracker (8 bytes) · number of earlier deltas · steps that count chunks
+//! edit     LIST_EDIT · number of elements before the edit · steps
 //! steps
-//!   0 skip   number
-//!   1 keep   number
+//!   0 skip   number of elements
+//!   1 keep   number of elements
 //!   2 add    listpack
 //! ```
 //!
 //! The first part of a list has its first chunk, and edits bring the others. The further parts are empty, and only say
-//! when the target stores the list. Nodes of format level 1 read all this. They send deltas as parts, which this
-//! release reads but never writes.
+//! when the target stores the list.
 
 use super::chunked::PART_BYTES;
 use super::read::{MalformedValue, RdbReader, pack};
@@ -70,27 +68,19 @@ pub(super) fn encode_edit(list: &mut List, id: TrackerId, out: &mut Vec<u8>) {
     out.extend_from_slice(&steps);
 }
 
-/// Applies an edit or a delta. Returns false if it does not match this copy, which may then be incomplete.
+/// Applies an edit. Returns false if it does not match this copy, which may then be incomplete.
 ///
 /// # Errors
 /// [`MalformedValue`] if the bytes are invalid.
 pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValue> {
     let mut reader = RdbReader::new(bytes);
-    let counts_chunks = reader.byte()? == kind::LIST_DELTA;
-    let old_len = if counts_chunks {
-        reader.take(size_of::<u64>())?;
-        // The first delta of a tracker replaces the whole list.
-        if reader.number()? == 0 {
-            *list = List::new();
-        }
-        list.as_ref().len()
-    } else {
-        reader.length()?
-    };
+    // The caller has chosen this function by the type byte.
+    reader.byte()?;
+    let old_len = reader.length()?;
     list.edit_chunks(|chunks| {
         let Some(mut applier) = chunks.begin_edit(old_len) else { return Ok(false) };
         while !reader.is_empty() {
-            if !apply_step(&mut applier, &mut reader, counts_chunks)? {
+            if !apply_step(&mut applier, &mut reader)? {
                 return Ok(false);
             }
         }
@@ -100,19 +90,10 @@ pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValu
 }
 
 /// Applies the next step. Returns false if the copy is too short for it.
-fn apply_step(
-    applier: &mut EditApplier<'_>,
-    reader: &mut RdbReader<'_>,
-    counts_chunks: bool,
-) -> Result<bool, MalformedValue> {
+fn apply_step(applier: &mut EditApplier<'_>, reader: &mut RdbReader<'_>) -> Result<bool, MalformedValue> {
     match reader.byte()? {
-        step @ (SKIP | KEEP) => {
-            let count = reader.length()?;
-            // Each step of a delta adds or drops whole chunks, so the copy has the same chunks as its source.
-            let elements = if counts_chunks { applier.elements_of_chunks(count) } else { Some(count) };
-            let Some(elements) = elements else { return Ok(false) };
-            Ok(if step == SKIP { applier.skip(elements) } else { applier.keep(elements) })
-        }
+        SKIP => Ok(applier.skip(reader.length()?)),
+        KEEP => Ok(applier.keep(reader.length()?)),
         ADD => {
             let bytes = reader.string()?;
             if pack(&bytes)?.is_empty() {
@@ -122,48 +103,5 @@ fn apply_step(
             Ok(true)
         }
         _ => Err(MalformedValue),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{EditStep, apply, kind, put_length, put_step};
-    use crate::value::list::List;
-    use crate::value::listpack::PackBuf;
-
-    /// A delta as a node of format level 1 writes it.
-    fn delta(number: u64, steps: &[EditStep<'_>]) -> Vec<u8> {
-        let mut bytes = vec![kind::LIST_DELTA];
-        bytes.extend_from_slice(&7_u64.to_le_bytes());
-        put_length(&mut bytes, number);
-        for &step in steps {
-            put_step(step, &mut bytes);
-        }
-        bytes
-    }
-
-    #[test]
-    fn deltas_of_format_level_1_count_chunks() {
-        use EditStep::{Add, Keep, Skip};
-        let packs = ["ab", "cde", "f", "gh"].map(|letters| {
-            let mut pack = PackBuf::new();
-            for letter in letters.bytes() {
-                pack.push_back(&[letter]);
-            }
-            pack
-        });
-        let [ab, cde, f, gh] = packs.each_ref().map(|pack| Add(pack.as_pack()));
-        let mut copy = List::new();
-        for (number, steps, expected) in [
-            (0, &[ab, cde, f][..], "abcdef"),
-            (1, &[gh, Skip(1), Keep(2), ab], "ghcdefab"),
-            (2, &[Keep(1), Skip(1), Keep(1)], "ghf"),
-            (0, &[cde], "cde"),
-        ] {
-            assert_eq!(apply(&mut copy, &delta(number, steps)), Ok(true));
-            let letters: Vec<u8> = copy.as_ref().iter().flat_map(|element| element.to_vec()).collect();
-            assert_eq!(letters, expected.as_bytes());
-        }
-        assert_eq!(apply(&mut copy, &delta(1, &[Keep(2)])), Ok(false));
     }
 }

@@ -90,10 +90,8 @@ pub mod kind {
     /// Part of a stream, not a complete value; sent between nodes only. Larder's own types lie above the types
     /// and below the opcodes of Redis.
     pub(crate) const STREAM_PART: u8 = 200;
-    /// Part of a list, which only nodes of format level 1 send.
-    pub(crate) const LIST_DELTA: u8 = 201;
     /// Changes of a list, sent between nodes only.
-    pub(crate) const LIST_EDIT: u8 = 202;
+    pub(crate) const LIST_EDIT: u8 = 201;
 
     /// Whether a type is one of a hash with field TTLs.
     pub fn has_field_ttls(kind: u8) -> bool {

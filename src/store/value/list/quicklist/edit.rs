@@ -301,15 +301,6 @@ impl EditApplier<'_> {
         fits
     }
 
-    /// Number of elements in the next `count` chunks; `None` if there are fewer chunks.
-    pub(crate) fn elements_of_chunks(&mut self, count: usize) -> Option<usize> {
-        let first = self.list.boundary(self.position);
-        if count > self.list.chunks.len() - first {
-            return None;
-        }
-        Some(self.list.chunks.range(first..first + count).map(ListChunk::count).sum())
-    }
-
     /// Inserts the elements of a listpack, as one chunk.
     pub(crate) fn add(&mut self, pack: PackBuf) {
         let number = self.list.boundary(self.position);
