@@ -17,7 +17,8 @@ use crate::support::server::{Server, SetOnDrop, wait_until};
 use crate::support::tool::{self, Finished};
 
 pub use crate::support::paths::LARDER;
-pub const LIBRARY: &str = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
+pub use crate::support::sample_data::LIBRARY;
+
 /// Elements of a collection that takes several steps of a snapshot.
 const LARGE: usize = 30_000;
 

@@ -8,47 +8,30 @@ use crate::data::{LARDER, info, larder};
 use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
 use crate::support::tool;
-use crate::writers::{PORTS, Writers, is_ready};
+use crate::support::writers::{PORTS, is_ready};
 
-/// Restarts a node as the release with this level, while clients write. The cluster must stay at level 1 during its absence.
-fn roll(cluster: &mut Cluster, writers: &Writers, node: usize, level: &str) {
-    assert!(have_level(cluster, "1"), "before node {node}\n{}", cluster.output());
-    assert_eq!(cluster.stop(node), Some(0));
-    writers.wait_for_attempts(cluster, 50);
-    assert_eq!(cluster.info((node + 1) % 3, "cluster_format_level"), "1", "an absent node counts");
-    start_release(cluster, node, level);
-}
-
-fn start_release(cluster: &mut Cluster, node: usize, level: &str) {
-    cluster.run_with_flags(node, 3, &["--debug-format-level", level]);
-    cluster.wait("the node is ready", || is_ready(cluster, node));
-}
-
-fn have_level(cluster: &Cluster, level: &str) -> bool {
-    (0..3).all(|node| cluster.info(node, "cluster_format_level") == level)
-}
-
+/// `mixed_releases` in `cluster_e2e` has the whole upgrade, with clients that write.
 #[test]
-fn a_rolling_upgrade_can_go_back_until_the_last_node_raises_the_level() {
+fn the_level_rises_with_the_last_node_and_then_keeps_the_previous_release_out() {
     let mut cluster = Cluster::start(3, &[PORTS, &["--dir", "{dir}", "--debug-format-level", "1"]].concat());
     cluster.wait_ok();
-    let writers = Writers::start(&cluster);
-    let there_and_back = [(0, "2"), (1, "2"), (1, "1"), (0, "1")];
-    let forward = [(2, "2"), (0, "2"), (1, "2")];
-    for (node, level) in there_and_back.into_iter().chain(forward) {
-        roll(&mut cluster, &writers, node, level);
+    for node in 0..3 {
+        assert_eq!(cluster.stop(node), Some(0));
+        assert_eq!(cluster.info((node + 1) % 3, "cluster_format_level"), "1", "an absent node counts");
+        cluster.run_with_flags(node, 3, &["--debug-format-level", "2"]);
+        cluster.wait_ok();
     }
-    cluster.wait("the level is raised", || have_level(&cluster, "2"));
+    cluster
+        .wait("the level is raised", || (0..3).all(|node| cluster.info(node, "cluster_format_level") == "2"));
 
     assert_eq!(cluster.stop(0), Some(0));
-    cluster.run_with_flags(0, 3, &["--debug-format-level", "1"]);
+    cluster.run(0, 3);
     assert_eq!(cluster.wait_exit(0), Some(1), "{}", cluster.output());
     let reason =
         "it has format level 2, but this release reads levels 1-1; start a release that reads level 2";
     assert!(cluster.output().contains(reason), "{}", cluster.output());
-    start_release(&mut cluster, 0, "2");
+    cluster.run_with_flags(0, 3, &["--debug-format-level", "2"]);
     cluster.wait_ok();
-    writers.check(&cluster);
 
     let old = cluster.join();
     cluster.wait("the old release says why it cannot join", || {

@@ -30,4 +30,3 @@ mod support;
 mod systemd;
 mod to_redis;
 mod upgrade;
-mod writers;

@@ -10,7 +10,7 @@ use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::documents::noise;
 use crate::support::nightly::{assert_within, is_nightly};
 use crate::support::server::steady;
-use crate::writers::{PORTS, Writers, is_ready};
+use crate::support::writers::{PORTS, Writers, is_ready};
 
 const ALL: &[usize] = &[0, 1, 2];
 const SUBSETS: [&[usize]; 7] = [ALL, &[0, 1], &[0, 2], &[1, 2], &[0], &[1], &[2]];

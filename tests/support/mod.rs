@@ -33,6 +33,8 @@ pub mod pages;
 pub mod paths;
 pub mod port;
 pub mod reply_schema;
+pub mod sample_data;
 pub mod server;
 pub mod tool;
 pub mod versions;
+pub mod writers;

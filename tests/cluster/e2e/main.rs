@@ -14,6 +14,7 @@ mod large_slots;
 mod leader_pauses;
 mod lifecycle;
 mod losses;
+mod mixed_releases;
 mod overview;
 mod page;
 mod pauses;

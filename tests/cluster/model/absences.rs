@@ -347,7 +347,8 @@ impl Absences {
         let absence = |node: &usize| {
             let &Member { id, joined_at, state: membership, .. } = state.member(*node);
             // Without the rule, a stop counts as a failure, which ends the member's copies.
-            let membership = if self.has(Rule::KeepStoppedCopies) { membership } else { MembershipState::Active };
+            let membership =
+                if self.has(Rule::KeepStoppedCopies) { membership } else { MembershipState::Active };
             let is_silent = state.member(*node).is_present() && !self.is_working(state, *node);
             is_silent.then_some(NewAbsence { id, joined_at, state: membership, since_ms: 0, wait_s })
         };

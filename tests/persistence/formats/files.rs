@@ -15,53 +15,32 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
-use super::{ADVICE, frozen, keys};
-use crate::data::{LARDER, LIBRARY, start_loaded, wait_for_info};
+use super::{ADVICE, frozen};
+use crate::data::{LARDER, start_loaded, wait_for_info};
 use crate::snapshots::directory;
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
+use crate::support::sample_data::{self, check_user};
 use crate::support::server::Server;
 use crate::support::tool;
 
 const NODES: usize = 3;
 const CLUSTER_FLAGS: &[&str] =
     &["--dir", "{dir}/data", "--gateway-port", "6380", "--cluster-name", "samples"];
-const DATABASES: [usize; 2] = [0, 3];
 /// A file that only occupies space.
 const RESERVE_FILE: &str = "cluster.reserve";
 
-/// Gives a server keys, a function, a rule and a user. Describes the keys in the folder of the sample.
+/// Gives a server its data. Describes the keys in the folder of the sample.
 fn fill(client: &mut Client, sample: &Path) {
-    client.check_all("PREFIX SET queue: EVICT no => OK\nACL SETUSER ann on >secret ~text +get => OK");
-    assert_eq!(client.cmd(&["FUNCTION", "LOAD", LIBRARY]).text(), "answers");
-    let mut descriptions = String::new();
-    for database in DATABASES {
-        client.check(&format!("SELECT {database}"), "OK");
-        keys::create(|line| client.line(line));
-        for key in keys::names() {
-            descriptions += &format!("{database} {}\n", keys::describe(key, |line| client.line(line)));
-        }
-    }
+    let descriptions = sample_data::fill(client);
     fs::create_dir(sample).expect("a folder");
     fs::write(sample.join("keys.txt"), descriptions).expect("a file");
 }
 
-/// Checks the keys, the function and the rule of [`fill`].
 fn check_data(client: &mut Client, sample: &Path) {
-    for line in fs::read_to_string(sample.join("keys.txt")).expect("a file").lines() {
-        let (database, expected) = line.split_once(' ').expect("a database");
-        let (key, _) = expected.split_once(':').expect("a key");
-        client.check(&format!("SELECT {database}"), "OK");
-        assert_eq!(keys::describe(key, |line| client.line(line)), expected, "{}\n{ADVICE}", sample.display());
-    }
-    client.check_all("SELECT 0 => OK\nFCALL answer 0 => 42\nPURGE TAG blue => 1");
-    let rules = client.line("PREFIX LIST").to_string();
-    assert!(rules.contains("queue:"), "{rules}\n{ADVICE}");
-}
-
-fn check_user(client: &mut Client) {
-    client.check_all("AUTH ann secret => OK\nGET text => \"hello\"");
-    assert!(client.line("GET number").to_string().starts_with("-NOPERM"), "{ADVICE}");
+    let descriptions = fs::read_to_string(sample.join("keys.txt")).expect("a file");
+    sample_data::check(client, &descriptions, &format!("{}\n{ADVICE}", sample.display()));
+    client.check("PURGE TAG blue", "1");
 }
 
 fn file_names(dir: &Path) -> BTreeSet<String> {

@@ -7,18 +7,15 @@ use std::time::Duration;
 use chitchat::transport::{ChannelTransport, Transport};
 use chitchat::{ChitchatConfig, ChitchatId, ChitchatMessage, FailureDetectorConfig, spawn_chitchat};
 use larder::base::format::FormatLevels;
-use larder::cluster::absences::SnapshotProgress;
 use larder::cluster::bootstrap::PersistedState;
 use larder::cluster::forecast::{KeyCount, NodeMemory};
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::saved_node::SavedNode;
 use larder::cluster::slot_table::SlotTable;
-use larder::cluster::slot_table::witnesses::Statement;
 use larder::command::acl::sources::AgreedUsers;
 use larder::command::core::link::{LinkMessage, PROVISIONAL, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
-use larder::hub::overview::model::WaitRow;
-use larder::hub::overview::report::{Gain, Report, Storage};
+use larder::hub::overview::report::Report;
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
 use larder::peer::gossip::codec;
 use larder::peer::gossip::metadata::{self, NodeMetadata};
@@ -66,15 +63,11 @@ fn requests_and_responses_are_frozen() {
     check_messages("hello", &encode_all(PeerHello::encode), |bytes| meaning(&PeerHello::decode(bytes).ok()?));
     check_rpc::<RpcRequest>("rpc-request");
     check_rpc::<RpcResponse>("rpc-response");
-    check_rpc::<Statement>("witness-statement");
-    check_rpc::<SnapshotProgress>("snapshot-progress");
     check_postcard::<RaftMessage>("raft-message");
     check_postcard::<RaftReply>("raft-reply");
     check_postcard::<SlotTable>("slot-table");
     check_postcard::<StoredLibrary>("function-library");
     check_postcard::<Report>("report");
-    check_postcard::<Vec<WaitRow>>("report-waits");
-    check_postcard::<Storage>("report-storage");
 }
 
 #[test]
@@ -85,20 +78,8 @@ fn an_abridged_slot_table_is_frozen() {
         settings.version = table.version;
     }
     check_messages("slot-table-abridged", &[abridged::encode(&table, Some(table.full_version()))], |bytes| {
-        let encoded = bytes.strip_prefix(abridged::ABRIDGED)?;
-        meaning(&postcard::from_bytes::<(SlotTable, Vec<String>)>(encoded).ok()?)
+        meaning(&postcard::from_bytes::<(SlotTable, Vec<String>)>(bytes).ok()?)
     });
-}
-
-#[test]
-fn a_report_is_readable_with_and_without_its_later_parts() {
-    let older = Report { waits: vec![WaitRow::default()], ..Report::default() };
-    let bytes = postcard::to_allocvec(&(&older, &older.waits)).expect("bytes");
-    assert_eq!(Report::decode(&bytes).as_ref(), Some(&older));
-    let report = Report { storage: Storage { gain: Gain::Pending, ..Storage::default() }, ..older };
-    assert_eq!(Report::decode(&report.encode()).as_ref(), Some(&report));
-    assert_eq!(postcard::from_bytes(&report.encode()), Ok(Report::default()));
-    assert_eq!(Report::decode(&postcard::to_allocvec(&report).expect("bytes")), Some(Report::default()));
 }
 
 /// The files of a real cluster have only some of the variants.

@@ -3,19 +3,24 @@
 //! The tests read the samples of all levels that this release reads, and compare their meaning. At the release's own level,
 //! the program must also still write the same messages. `src/base/format.rs` has the rules for a change.
 //!
-//! `LARDER_TEST_WRITE_FORMATS=1` adds the samples that the release's level lacks. It never changes existing ones.
+//! `LARDER_TEST_WRITE_FORMATS=1` adds the samples that the program's level lacks. While no release tag has that level, this
+//! regenerates all its samples:
+//!
+//! ```text
+//! rm -r tests/persistence/formats/level-N && LARDER_TEST_WRITE_FORMATS=1 cargo test --test persistence formats::
+//! ```
 //!
 //! ```text
 //! messages   messages between nodes and the contents of small files: one on each line, with its meaning
 //! variants   makes a value for each variant of a type that serde encodes
 //! transfers  records, changesets and checksums of replication and migration
 //! files      the directories of a server and of a cluster, and the hand-over of an upgrade in place
-//! keys       keys of every type and encoding, and their description
+//! released   compares the samples with those of the last release tag
 //! ```
 
 mod files;
-mod keys;
 mod messages;
+mod released;
 mod transfers;
 mod variants;
 
@@ -24,14 +29,21 @@ use std::{env, fs};
 
 use larder::base::format::{FormatLevels, RELEASE_LEVEL};
 
+use crate::support::paths::in_repository;
+
 const WRITE_VARIABLE: &str = "LARDER_TEST_WRITE_FORMATS";
-const ADVICE: &str = "A released format must not change. Raise RELEASE_LEVEL, keep the old samples and the code that reads \
-    them, and add new samples with LARDER_TEST_WRITE_FORMATS=1; src/base/format.rs has the rules. If only a name in the code \
-    has changed, correct it in the sample's meaning, and leave its bytes alone.";
+const ADVICE: &str = "A format has changed. If no release tag has its level, delete the level's folder, and run these tests \
+    with LARDER_TEST_WRITE_FORMATS=1. Otherwise raise RELEASE_LEVEL; src/base/format.rs has the rules. If only a name in the \
+    code has changed, correct it in the sample's meaning, and leave its bytes alone.";
+
+/// The folder with the samples of a level, from the top of the repository.
+fn level_folder(level: u16) -> String {
+    format!("tests/persistence/formats/level-{level}")
+}
 
 /// The path of a sample at a level.
 fn sample_path(level: u16, name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/persistence/formats/level-{level}/{name}"))
+    in_repository(&level_folder(level)).join(name)
 }
 
 /// The paths of a sample at all levels that this release reads. The last one is that of its own level, which `write`

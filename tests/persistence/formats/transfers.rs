@@ -13,8 +13,9 @@ use larder::store::transfer::incoming::IncomingSlots;
 use larder::store::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
 use larder::store::transfer::send_buffer::SendBuffer;
 
-use super::{ADVICE, block_on, check_messages, keys};
+use super::{ADVICE, block_on, check_messages};
 use crate::support::embedded::EmbeddedServer;
+use crate::support::sample_data::{create_keys, describe_key, key_names};
 
 fn new_server() -> EmbeddedServer {
     EmbeddedServer::with_manual_clock(Config { shards: 1, ..Config::default() })
@@ -89,9 +90,9 @@ fn all_kinds_of_records_are_frozen() {
 #[test]
 fn copies_of_keys_and_their_checksums_are_frozen() {
     let mut source = new_server();
-    keys::create(|line| source.line(line));
+    create_keys(|line| source.line(line));
     let mut written = Vec::new();
-    for key in keys::names() {
+    for key in key_names() {
         let mut export = begin_export(&source, key);
         written.push(exported(&source, &mut export));
         export.end(&source.hub.keyspace);
@@ -104,7 +105,7 @@ fn copies_of_keys_and_their_checksums_are_frozen() {
         IncomingSlots::begin(&hub.keyspace, &[slot]).apply(&hub.keyspace, bytes, hub.clock.wall_ms()).ok()?;
         hub.keyspace.show_slot(slot);
         let checksum = block_on(key_checksums(hub, slot, &[key.to_vec()], 1))[0];
-        let description = keys::describe(str::from_utf8(key).ok()?, |line| target.line(line));
+        let description = describe_key(str::from_utf8(key).ok()?, |line| target.line(line));
         Some(format!("{description}, checksum {checksum}"))
     });
 }

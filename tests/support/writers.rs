@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, ClusterClient};
-use crate::support::frame::Frame;
-use crate::support::http;
+use super::client::{Client, encode};
+use super::cluster::{Cluster, ClusterClient};
+use super::frame::Frame;
+use super::http;
 
 /// The flags of a cluster with gateways and `/readyz`.
 pub const PORTS: &[&str] = &["--gateway-port", "6380", "--metrics-bind", "{ip}", "--metrics-port", "9121"];
@@ -27,6 +27,11 @@ const GROUPS: usize = 20;
 const REPLY_LIMIT: Duration = Duration::from_millis(300);
 /// Pause after each attempt, which leaves the processors to the servers.
 const PAUSE: Duration = Duration::from_millis(5);
+
+/// The address of a node's gateway.
+pub fn gateway_address(cluster: &Cluster, node: usize) -> SocketAddr {
+    SocketAddr::new(cluster.address(node).ip(), GATEWAY_PORT)
+}
 
 /// Whether `/readyz` of a node succeeds.
 pub fn is_ready(cluster: &Cluster, node: usize) -> bool {
@@ -155,7 +160,7 @@ impl Writers {
     pub fn start(cluster: &Cluster) -> Self {
         let progress = Arc::new(Progress::default());
         let mut client = cluster.client();
-        let gateway = |node| SocketAddr::new(cluster.address(node).ip(), GATEWAY_PORT);
+        let gateway = |node| gateway_address(cluster, node);
         let start = |writer: usize| {
             let groups = (0..GROUPS).map(|group| Group::create(format!("{writer}:{group}"), &mut client));
             let groups = groups.collect();
