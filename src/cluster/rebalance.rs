@@ -305,7 +305,10 @@ mod tests {
                 }
                 for number in 0..3 {
                     resume(&mut table, number);
-                    run_primaries(&mut table, &BTreeSet::new());
+                    // A member that the table still lists as restarting has stopped, so it must take no step.
+                    if table.present().all(Member::is_active) {
+                        run_primaries(&mut table, &BTreeSet::new());
+                    }
                 }
                 settle(&mut table);
                 let moved = table.slots_where(|range| range.epoch > before.version).len();

@@ -104,11 +104,12 @@ pub fn resumed(table: &SlotTable, number: u8) -> TableChange {
     TableChange::Resume { member: Member { incarnation: predecessor + 1, ..member(number) }, predecessor }
 }
 
-/// Executes the next steps of all primaries: changes of the in-sync members, then hand-overs. Adds the number of
-/// slots that each member has received as copies to `copied`.
+/// Executes the next steps of all primaries: comparisons, changes of the in-sync members, then hand-overs. Adds the
+/// number of slots that each member has received as copies to `copied`.
 pub(super) fn step(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>, copied: &mut [usize]) {
     for primary in table.present().cloned().collect::<Vec<_>>() {
         let NodeProcess { id, incarnation } = primary.process();
+        compare_copies(table, primary.process());
         let mut changes = table.replica_plan(&[]).changes(id);
         for change in changes.iter_mut().filter(|change| change.joins) {
             // Copies arrive in batches, and the plan must not change its mind in between.
@@ -125,6 +126,23 @@ pub(super) fn step(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>, copied: 
         }
     }
     table.validate().expect("a valid table");
+}
+
+/// Proposes the copies again that a primary has to compare after a return.
+fn compare_copies(table: &mut SlotTable, primary: NodeProcess) {
+    let NodeProcess { id, incarnation } = primary;
+    let own = table.owned_slots(id);
+    let mut changes = Vec::new();
+    for replica in table.present() {
+        let slots = table.uncompared_slots(replica).intersection(&own).to_ranges();
+        if !slots.is_empty() {
+            let replica_incarnation = replica.incarnation;
+            changes.push(ReplicaChange { replica: replica.id, replica_incarnation, joins: true, slots });
+        }
+    }
+    if !changes.is_empty() {
+        commit(table, &TableChange::SetInSync { id, incarnation, changes, known: table.version });
+    }
 }
 
 /// Executes the steps of the primaries until there are none. Returns the number of slots that were copied to each

@@ -140,11 +140,17 @@ fn a_hand_over_is_committed_once_and_only_between_live_processes() {
     let changes = vec![ReplicaChange { replica: to, replica_incarnation: 1, joins: true, slots }];
     commit(&mut table, &TableChange::SetInSync { id, incarnation: 1, changes, known: u64::MAX });
     let restarted = TableChange::Join(Member { incarnation: 2, ..member(1) });
-    for end in [restarted, resumed(&table, 1), absent(&table, &[1], MembershipState::Active, 10)] {
+    for end in [restarted, absent(&table, &[1], MembershipState::Active, 10)] {
         let mut table = table.clone();
         commit(&mut table, &end);
         assert_eq!(table.apply(&hand_over(start + 1)), Err(ChangeError::NoChange), "{end:?}");
     }
+    // A target that returns with its snapshot stays in sync, but its return voids an earlier proposal.
+    let slots = vec![(start + 1, start + 1)];
+    let earlier = TableChange::HandOver { id, incarnation: 1, to, slots, known: table.version };
+    let comes_back = resumed(&table, 1);
+    commit(&mut table, &comes_back);
+    assert_eq!(table.apply(&earlier), Err(ChangeError::NoChange));
 }
 
 #[test]
