@@ -47,10 +47,6 @@ x-environment: &environment
   # Seconds in which a node that is stopped gives its keys to the others, see stop_grace_period.
   LARDER_CLUSTER_DRAIN_TIMEOUT: 30
   LARDER_SHUTDOWN_TIMEOUT: 10
-  # A flash tier keeps long strings in a file of this size for each node, such as 20gb. Docker's own disk must be an SSD.
-  LARDER_FLASH_SIZE: ${LARDER_FLASH_SIZE:-0}
-  # The image gives each container a volume here. All else is read-only.
-  LARDER_FLASH_DIR: /data
 
 services:
   larder:
@@ -70,7 +66,6 @@ services:
     environment:
       <<: *environment
       LARDER_CLUSTER_WEIGHT: 0
-      LARDER_FLASH_SIZE: 0
       LARDER_NODE_NAME: gateway
     ports: ["${GATEWAY_ADDRESS:-127.0.0.1:6380}:6380"]
 

@@ -29,8 +29,6 @@ config:
   cluster-drain-after: 3
   # Seconds for which the first pods wait for the last ones, after all have been stopped.
   cluster-restart-grace: 300
-  # A flash tier keeps long strings in a file of this size on the pod's volume. See `persistence`.
-  # flash-size: 100gb
 
 # Prefix rules, as the arguments of PREFIX SET. For example: ["session: EVICT no"]
 rules: []
@@ -62,9 +60,9 @@ tls:
 persistence:
   enabled: true
   # A snapshot has the plain values, so with compression it can be ten times the memory for data. `larder status` warns
-  # before the volume is too small. With `compression: "no"`, the memory limit is enough. Add `flash-size` to that.
+  # before the volume is too small. With `compression: "no"`, the memory limit is enough.
   size: 8Gi
-  # Empty for the default StorageClass. A flash tier needs one with local SSDs.
+  # Empty for the default StorageClass.
   storageClass: ""
 
 # The Service of the gateway: one address at which any Redis client reaches all keys.

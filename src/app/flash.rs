@@ -24,11 +24,8 @@ pub(crate) fn open(hub: &Hub, config: &Config) -> anyhow::Result<()> {
         daily_bytes: config.flash_daily_bytes(),
         memory_bytes: config.maxmemory.bytes(),
         clock: hub.clock.clone(),
-        has_readers: true,
     };
     hub.keyspace.open_flash(options, config.debug_spill_all)?;
-    // A node learns the format level of its cluster from its snapshot, or with the first slot table.
-    hub.keyspace.allow_spills(!config.is_clustered());
     let keyspace = Arc::clone(&hub.keyspace);
     hub.config.on_change(Box::new(move |_: &Config, after: &Config| {
         keyspace.set_flash_daily_bytes(after.flash_daily_bytes());

@@ -185,8 +185,8 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     let changes_all_keys =
         transaction.queue.iter().any(|(command, _)| route::changes_all_slots(command, cx.session.db));
     locks::recheck_ownership(cx, changes_all_keys)?;
-    if cx.hub.keyspace.may_have_stubs() {
-        cold_values::install(cx, transaction.queue.iter().map(|(command, args)| (*command, args.as_args())))?;
+    if cx.worker.has_flash {
+        cold_values::promote(cx, transaction.queue.iter().map(|(command, args)| (*command, args.as_args())))?;
     }
     run_commands(cx, transaction)
 }

@@ -10,14 +10,12 @@ const NAME_COMPARED_MAX: usize = 64;
 /// Ends of the names of addresses, ports and paths, which belong to one node.
 const OWN_ENDINGS: [&str; 8] = ["bind", "port", "-ip", "-host", "-hostname", "file", "filename", "dir"];
 /// Other parameters that describe the machine of a node, or matter only while it joins.
-const OWN_NAMES: [&str; 12] = [
+const OWN_NAMES: [&str; 10] = [
     "node-name",
     "unixsocket",
     "threads",
     "shards",
     "maxmemory",
-    "flash-size",
-    "flash-daily-writes",
     "cluster-zone",
     "cluster-weight",
     "cluster-seeds",

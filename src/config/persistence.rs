@@ -115,7 +115,15 @@ impl Config {
 
     /// The reason why this server cannot have the flash tier that it asks for, if it cannot.
     pub(super) fn flash_mistake(&self) -> Option<&'static str> {
-        (self.flash_size != 0 && self.flash_path().is_none())
-            .then_some("flash-size: requires dir or flash-dir, for its file")
+        if self.flash_size == 0 {
+            None
+        } else if self.is_clustered() {
+            Some(
+                "flash-size: the flash tier is for single servers, but cluster-enabled or cluster-seeds makes this a \
+                 cluster node; remove flash-size, or run a single server",
+            )
+        } else {
+            self.flash_path().is_none().then_some("flash-size: requires dir or flash-dir, for its file")
+        }
     }
 }

@@ -19,8 +19,6 @@ pub(crate) const READERS_MAX: usize = 16;
 const WRITER: usize = READERS_MAX;
 /// The disk is stalled after this time without progress.
 const STALL_NS: u64 = 2_000_000_000;
-/// A read of an SSD takes a small part of this time.
-const SLOW_READ_NS: u64 = 5_000_000;
 /// The start time of a thread that is in no system call.
 const IDLE: u64 = u64::MAX;
 
@@ -105,15 +103,6 @@ impl Disk {
         let now_ns = self.clock.mono_ns();
         let oldest_ns = self.started_ns.iter().map(|ns| ns.load(Ordering::Relaxed)).min().unwrap_or(IDLE);
         now_ns.saturating_sub(oldest_ns.max(self.last_read_ns.load(Ordering::Relaxed))) >= STALL_NS
-    }
-
-    /// Whether a read has run for [`SLOW_READ_NS`].
-    pub(crate) fn has_slow_read(&self) -> bool {
-        let now_ns = self.clock.mono_ns();
-        let is_slow = |started_ns: &AtomicU64| {
-            now_ns.saturating_sub(started_ns.load(Ordering::Relaxed)) >= SLOW_READ_NS
-        };
-        self.started_ns[..READERS_MAX].iter().any(is_slow)
     }
 
     /// Reads the bytes at any offset of the file, and appends `tail`. `reader` is the number of the calling thread.

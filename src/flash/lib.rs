@@ -34,6 +34,6 @@ pub use crate::checkpoint::Rebase;
 pub use crate::disk::Fault;
 pub use crate::file::{OpenError, SIZE_MIN_BYTES};
 pub use crate::read::{PendingRead, ReadError};
-pub use crate::ring::{Location, RECORD_BYTES_MAX, hash_of};
+pub use crate::ring::{Location, RECORD_BYTES_MAX};
 pub use crate::stats::{FlashStats, LATENCY_BOUNDS_US, Trouble};
 pub use crate::tier::{Flash, Options};

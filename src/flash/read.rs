@@ -7,10 +7,11 @@ use std::task::Waker;
 use std::thread;
 
 use larder_base::lock::{Condvar, Mutex};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::disk::READERS_MAX;
 use crate::recent::Recent;
-use crate::ring::{Location, hash_of};
+use crate::ring::Location;
 use crate::tier::{STACK_BYTES, STALL_POLL, Shared};
 
 /// The reason why a record cannot be read.
@@ -119,8 +120,8 @@ impl fmt::Debug for PendingRead {
 }
 
 /// The threads that read, and their work.
+#[derive(Default)]
 pub(crate) struct Pool {
-    threads_max: usize,
     queue: Mutex<Queue>,
     changed: Condvar,
 }
@@ -135,11 +136,6 @@ struct Queue {
 }
 
 impl Pool {
-    pub(crate) fn new(has_readers: bool) -> Self {
-        let threads_max = if has_readers { READERS_MAX } else { 0 };
-        Self { threads_max, queue: Mutex::default(), changed: Condvar::new() }
-    }
-
     /// The threads end when the queue is empty.
     pub(crate) fn stop(&self) {
         self.queue.lock().is_stopped = true;
@@ -159,7 +155,7 @@ impl Pool {
 
 fn enqueue(shared: &Arc<Shared>, request: &Arc<Request>) {
     let mut queue = shared.pool.queue.lock();
-    if queue.requests.len() >= queue.idle_threads && queue.threads < shared.pool.threads_max {
+    if queue.requests.len() >= queue.idle_threads && queue.threads < READERS_MAX {
         let reader = queue.threads;
         let own = Arc::clone(shared);
         let builder = thread::Builder::new().name(format!("larder-flash-{reader}")).stack_size(STACK_BYTES);
@@ -168,9 +164,7 @@ fn enqueue(shared: &Arc<Shared>, request: &Arc<Request>) {
         }
     }
     if queue.threads == 0 {
-        drop(queue);
-        let outcome = read_from_disk(shared, 0, request);
-        *request.outcome.lock() = Some(outcome);
+        *request.outcome.lock() = Some(Err(ReadError::Io));
         return;
     }
     queue.requests.push_back(Arc::downgrade(request));
@@ -220,7 +214,7 @@ fn read_from_disk(shared: &Shared, reader: usize, request: &Request) -> Outcome 
 
 /// Checks the hash, and remembers a good record as recently read.
 fn verify(shared: &Shared, location: Location, record: Vec<u8>) -> Outcome {
-    if hash_of(&record) != location.hash {
+    if xxh3_64(&record) != location.hash {
         return Err(ReadError::Damaged);
     }
     let recent = Recent { location, seeded_hash: shared.seeded_hash(&record) };

@@ -11,8 +11,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use xxhash_rust::xxh3::xxh3_64;
-
 use crate::checkpoint::Rebase;
 use crate::disk::{BLOCK_BYTES, DiskBlocks};
 use crate::read::ReadError;
@@ -31,11 +29,6 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 const BUFFERED_DIVISOR: u64 = 4;
 /// With more separate failed writes, the last range grows, and covers good records, too.
 const LOST_RANGES_MAX: usize = 256;
-
-/// The hash that a [`Location`] has for a record.
-pub fn hash_of(record: &[u8]) -> u64 {
-    xxh3_64(record)
-}
 
 /// The place and the identity of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -140,12 +133,6 @@ impl Ring {
     fn keep_floor_ahead(&mut self) {
         let step = self.size_bytes / FLOOR_STEPS;
         self.floor = self.floor.max(((self.head / step + 2) * step).saturating_sub(self.size_bytes));
-    }
-
-    /// The bytes that fit before the floor passes this position, or else the next one.
-    pub(crate) fn free_bytes(&self, oldest: u64) -> u64 {
-        let usable_bytes = self.size_bytes - 2 * (self.size_bytes / FLOOR_STEPS);
-        usable_bytes.saturating_sub(self.head.saturating_sub(oldest.max(self.floor)))
     }
 
     pub(crate) fn raise_floor(&mut self) {

@@ -43,7 +43,6 @@ impl Setup {
             daily_bytes: 0,
             memory_bytes: 64 << 20,
             clock: self.clock.clone(),
-            has_readers: true,
         }
     }
 

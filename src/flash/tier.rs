@@ -13,7 +13,7 @@ use larder_base::clock::Clock;
 use larder_base::lock::{Condvar, Mutex, MutexGuard};
 use larder_base::rng::Rng;
 use tracing::{error, warn};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::budget::{Budget, Worth};
 use crate::checkpoint::{Checkpoint, Rebase};
@@ -21,7 +21,7 @@ use crate::disk::{BLOCK_BYTES, Disk, Fault};
 use crate::file::{HEADER_BYTES, OpenError, Problem, header, new_run_id, prepare};
 use crate::read::{PendingRead, Pool, ReadError};
 use crate::recent::RecentReads;
-use crate::ring::{Buffer, Location, Ring, hash_of};
+use crate::ring::{Buffer, Location, Ring};
 use crate::stats::{FlashStats, Trouble};
 
 /// The buffers and the table take this part of maxmemory, within the next two bounds.
@@ -55,8 +55,6 @@ pub struct Options {
     pub memory_bytes: u64,
     /// The time for the budget, for stalls and for latencies.
     pub clock: Clock,
-    /// Whether threads of the tier read the disk. Otherwise the thread that starts a read does, as a simulation needs it.
-    pub has_readers: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -198,7 +196,7 @@ impl Flash {
         };
         let shared = Arc::new(Shared {
             disk,
-            pool: Pool::new(options.has_readers),
+            pool: Pool::default(),
             state: Mutex::new(state),
             work: Condvar::new(),
             progress: Condvar::new(),
@@ -237,7 +235,7 @@ impl Flash {
     /// `None`: the record is too long for the free buffers or the budget, or the tier is not started, closed or off.
     pub fn append(&self, record: &[u8], worth: Worth) -> Option<Location> {
         let shared = &self.shared;
-        let hash = hash_of(record);
+        let hash = xxh3_64(record);
         let seeded_hash = shared.seeded_hash(record);
         let bytes = record.len() as u64;
         let now_ns = shared.disk.clock.mono_ns();
@@ -294,22 +292,6 @@ impl Flash {
     /// and such records are readable until these reach them. It is `u64::MAX` once the tier is off.
     pub fn floor(&self) -> u64 {
         self.shared.floor.load(Ordering::Acquire)
-    }
-
-    /// Whether the tier has turned off for good.
-    pub fn is_off(&self) -> bool {
-        self.floor() == u64::MAX
-    }
-
-    /// The bytes that can be appended before the floor passes this position, or else the next one.
-    pub fn free_bytes(&self, oldest: u64) -> u64 {
-        let state = self.shared.state.lock();
-        if state.takes_records() { state.ring.free_bytes(oldest) } else { 0 }
-    }
-
-    /// Whether a read has been running for much longer than an SSD needs.
-    pub fn has_slow_read(&self) -> bool {
-        self.shared.disk.has_slow_read()
     }
 
     /// Raises the floor early: by 1/32 of its distance from the head, at least by 1, and at most to the head.

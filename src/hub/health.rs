@@ -90,7 +90,7 @@ impl Hub {
                 Trouble::Failing(error) => (format!("has errors ({error})"), "check the disk"),
                 Trouble::Off(error) => (
                     format!("is off after repeated errors ({error})"),
-                    "check the disk, and restart its server",
+                    "check the disk, and restart the server",
                 ),
             };
             return degraded(format!("the flash disk of {subject} {state}"), next_step);

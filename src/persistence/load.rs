@@ -31,8 +31,7 @@ use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
 use larder_store::compression::snapshot::DICTIONARY_FIELD;
 use larder_store::db::put::NewValue;
-use larder_store::flash::restart::{LoadedStub, StubLoader};
-use larder_store::transfer::record::SPILL_LEVEL;
+use larder_store::flash::restart::StubLoader;
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, RdbReader, kind};
 
@@ -137,10 +136,6 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     hub.keyspace.start_flash();
     if hub.cluster.is_enabled() && loader.loaded.lock().node.is_none() {
         return Loaded { is_outdated: true, ..loader.loaded.into_inner() };
-    }
-    if let Some(node) = &loader.loaded.lock().node {
-        // The keys may no longer fit into the memory, for example beside the buffers of a new tier.
-        hub.keyspace.allow_spills(node.table.level >= SPILL_LEVEL);
     }
     thread::scope(|scope| {
         for number in 1..config.worker_count() {
@@ -343,17 +338,7 @@ impl Loader<'_> {
         let value = match key.kind {
             kind::STRING if is_stub => {
                 let stub = RdbReader::new(key.body).string().map_err(invalid)?;
-                let loaded = self.stubs.read().value(&self.hub.keyspace, &key.name, &stub);
-                let LoadedStub { value, loss } = loaded.ok_or("invalid value")?;
-                match loss {
-                    // A node keeps the stub. It may be a copy, or replicas must learn of its eviction.
-                    Some(reason) if self.hub.cluster.is_enabled() => {
-                        self.loaded.lock().skipped.add(reason, 1)
-                    }
-                    Some(reason) => return Err(reason),
-                    None => {}
-                }
-                NewValue::Cold(Box::new(value))
+                NewValue::Cold(Box::new(self.stubs.read().value(&self.hub.keyspace, &key.name, &stub)?))
             }
             kind::STRING => NewValue::String(RdbReader::new(key.body).string().map_err(invalid)?),
             kind => NewValue::Decoded(rdb::decode_body(kind, key.body, &self.thresholds).map_err(invalid)?),

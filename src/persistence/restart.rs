@@ -219,11 +219,6 @@ pub fn end(
             !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
         has_keys && hub.keeps_keys_at_shutdown()
     };
-    let close_flash = || {
-        if saves() {
-            hub.keyspace.close_flash();
-        }
-    };
     let save_file = || match hub.config.load().snapshot_path().filter(|_| saves()) {
         Some(path) => file::save(hub, &path, options),
         None => Ok(()),
@@ -231,14 +226,15 @@ pub fn end(
     // A node saves while it still redirects clients, because its supervisor may not wait for both.
     if node.is_some() && !matches!(hub.persistence.status().ending, Ending::Upgrade { .. }) {
         jobs.stop();
-        close_flash();
         let saved = save_file();
         wait_for_clients();
         return saved;
     }
     let listeners = wait_for_clients();
     jobs.stop();
-    close_flash();
+    if saves() {
+        hub.keyspace.close_flash();
+    }
     let ending = hub.persistence.status().ending;
     let Ending::Upgrade { through_memory, .. } = ending else { return save_file() };
     let mut in_memory = None;

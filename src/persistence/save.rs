@@ -93,7 +93,7 @@ pub(crate) fn write_snapshot(
     }
     let is_for_successor = matches!(recipient, Recipient::Successor);
     // This is decided once, because stubs need the fields of the first section.
-    let has_stubs = is_for_successor && (hub.keyspace.is_flash_closed() || options.node.is_some());
+    let has_stubs = is_for_successor && hub.keyspace.is_flash_closed();
     if has_stubs && let Some((name, value)) = hub.keyspace.flash_field() {
         writer.field(name, value)?;
     }
@@ -164,7 +164,7 @@ fn write_keys(
             WalkStep::InRecord => writer.records(records)?,
             WalkStep::InSlot | WalkStep::AfterSlot => {
                 // The section may end, and the loader then takes its slots for complete.
-                lost_keys += write_cold_keys(writer, records, has_stubs, options)?;
+                lost_keys += write_cold_keys(writer, records, has_stubs)?;
                 writer.complete_records(records, walk.finished_slots())?
             }
         }
@@ -181,13 +181,10 @@ fn write_cold_keys(
     writer: &mut SnapshotWriter<impl Write>,
     records: &mut RecordBuffer,
     has_stubs: bool,
-    options: SaveOptions<'_>,
 ) -> io::Result<u64> {
     let mut keys = ColdKeys::take(records);
     let mut lost_keys = 0;
-    while let Some(pushed) =
-        if has_stubs { keys.push_stub(records, options.node.is_some()) } else { keys.push_value(records) }
-    {
+    while let Some(pushed) = if has_stubs { keys.push_stub(records) } else { keys.push_value(records) } {
         match pushed {
             Ok(()) => writer.records(records)?,
             // The values still exist, so a snapshot without them must not replace the last one.

@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use crate::compression::values::{CompressedValue, CompressedValues};
 use crate::entry::{self, EntryKind};
-use crate::flash::cold::Cold;
-use crate::flash::stub::{Stubs, is_stub_payload};
+use crate::flash::stub::{Cold, Stubs, as_stub};
 use crate::memory::object::ObjectTable;
 use crate::value::Value;
 
@@ -18,7 +17,7 @@ pub enum StoredString<'a> {
     /// It can be shared without copying.
     Shared(&'a Bytes),
     Compressed(CompressedValue<'a>),
-    /// It is on the disk. Commands meet only those that were not [installed](crate::db::Db::install) before their handler.
+    /// It is on the disk. Commands meet only those that were not [promoted](crate::db::Db::promote) before their handler.
     Cold(Cold<'a>),
 }
 
@@ -34,9 +33,9 @@ impl<'a> StoredString<'a> {
     ) -> Option<Self> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
-            EntryKind::Compressed => Some(match entry::payload(cell) {
-                payload if is_stub_payload(payload) => Self::Cold(Cold { payload, stubs, objects }),
-                payload => Self::Compressed(compressed_values.get(payload, objects)),
+            EntryKind::Compressed => Some(match as_stub(entry::payload(cell)) {
+                Some(payload) => Self::Cold(Cold { payload, stubs }),
+                None => Self::Compressed(compressed_values.get(entry::payload(cell), objects)),
             }),
             EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
                 Value::Str(bytes) => Some(Self::Shared(bytes)),

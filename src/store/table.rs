@@ -4,18 +4,15 @@
 //! the other parts of a [database](crate::db), and so goes through that.
 
 use std::iter::successors;
-use std::sync::Arc;
 
 use smallvec::SmallVec;
 
 use crate::attributes::{Attributes, Freshness};
-use crate::compression::codec::Dictionary;
 use crate::compression::values::{self, CompressedValues, Share};
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::stale;
-use crate::flash::cold::Cold;
-use crate::flash::stub::{Stub, StubShare, Stubs, is_stub, is_stub_payload};
+use crate::flash::stub::{Cold, Stub, StubShare, Stubs, as_stub};
 use crate::index::{Index, KeyHash};
 use crate::key::{Key, ShardMap};
 use crate::local_slot::LocalSlot;
@@ -135,27 +132,10 @@ impl EntryTable {
     #[inline]
     pub(crate) fn cold(&self, handle: Handle) -> Option<Cold<'_>> {
         let cell = self.arena.cell(handle);
-        is_stub(cell).then(|| Cold {
-            payload: entry::payload(cell),
-            stubs: &self.stubs,
-            objects: &self.objects,
-        })
-    }
-
-    /// The bytes that a spill of a string would write, and their dictionary if they are compressed. `None` if it is spilled.
-    pub(crate) fn record_of<'a>(
-        &'a self,
-        string: StoredString<'a>,
-    ) -> Option<(&'a [u8], Option<&'a Arc<Dictionary>>)> {
-        match string {
-            StoredString::Inline(bytes) => Some((bytes, None)),
-            StoredString::Shared(bytes) => Some((&bytes[..], None)),
-            StoredString::Compressed(compressed) => Some((
-                compressed.content(),
-                Some(self.compressed_values.dictionary(compressed.share().dictionary)?),
-            )),
-            StoredString::Cold(_) => None,
+        if entry::kind(cell) != EntryKind::Compressed {
+            return None;
         }
+        as_stub(entry::payload(cell)).map(|payload| Cold { payload, stubs: &self.stubs })
     }
 
     /// An entry's value; `None` if it is a string.
@@ -202,23 +182,14 @@ impl EntryTable {
             }
             EntryKind::Compressed => {
                 let payload = entry::payload(cell);
-                let object = values::object_number(payload);
-                if is_stub_payload(payload) {
-                    return Belongings { object, compressed: None, stub: self.stub_share(handle) };
+                if let Some(stub) = as_stub(payload) {
+                    let stub = Some(Stub::decode(stub).share(entry::key(cell).len()));
+                    return Belongings { stub, ..Belongings::default() };
                 }
-                Belongings {
-                    object,
-                    compressed: Some(self.compressed_values.get(payload, &self.objects).share()),
-                    stub: None,
-                }
+                let compressed = Some(self.compressed_values.get(payload, &self.objects).share());
+                Belongings { object: values::object_number(payload), compressed, stub: None }
             }
         }
-    }
-
-    #[inline(never)]
-    fn stub_share(&self, handle: Handle) -> Option<StubShare> {
-        let stub = Stub::decode(entry::payload(self.arena.cell(handle)))?;
-        Some(stub.share(self.key(handle).len(), self.slot(handle)))
     }
 
     /// Removes the belongings of an entry that is gone or replaced, and returns its object.

@@ -80,7 +80,6 @@ fn open_flash(keyspace: &Keyspace) -> TempDir {
         path: folder.path().join("flash"),
         size_bytes: FLASH_BYTES,
         daily_bytes: 0,
-        has_readers: true,
         memory_bytes: 256 << 20,
         // With a clock that stands still, a slow machine never looks like a stalled disk.
         clock: Clock::manual(START_MS),
@@ -185,13 +184,13 @@ impl World {
         }
     }
 
-    /// Runs an operation on a random key. With a tier, it meets the stub or the installed value, and the value is spilled after it.
+    /// Runs an operation on a random key. With a tier, it meets the stub or the promoted value, and the value is spilled after it.
     fn on_key(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8])) {
         let name = self.key();
         let key = self.keyspace.shard_map().key(&name);
         if self.keyspace.has_flash() && self.rng.below(2) == 0 {
-            let installed = self.guard().db(db).install(&key, self.now_ms, &mut ColdReads::default());
-            assert_eq!(installed, Ok(()));
+            let promoted = self.guard().db(db).promote(&key, self.now_ms, &mut ColdReads::default());
+            assert_eq!(promoted, Ok(()));
         }
         operation(self, db, &name);
         self.guard().db(db).spill_for_test(&key);

@@ -8,7 +8,6 @@ use larder::command::families;
 use larder::config::Config;
 use larder::config::choices::WriteAcks;
 use larder::resp::args::OwnedArgs;
-use larder::store::flash::{Options, SIZE_MIN_BYTES};
 
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);
 
@@ -127,26 +126,4 @@ fn unconditional_sets_wait_while_a_replica_lags() {
         assert_eq!(waits(&mut server, "SET k v"), expected, "{mode:?}");
         assert!(!waits(&mut server, "GET k"), "{mode:?}");
     }
-}
-
-#[test]
-fn reads_from_the_flash_tier_wait_while_the_backlog_is_long() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let mut server = replicated_server(WriteAcks::Auto);
-    let options = Options {
-        path: folder.path().join("flash"),
-        size_bytes: SIZE_MIN_BYTES,
-        daily_bytes: 0,
-        memory_bytes: u64::MAX,
-        clock: server.hub.clock.clone(),
-        has_readers: false,
-    };
-    server.hub.keyspace.open_flash(options, true).expect("a tier");
-    server.hub.keyspace.start_flash();
-    // A replica that is only silent delays no read.
-    server.hub.replication.set_lagging(true);
-    assert!(!waits(&mut server, "SET k v; GET k"));
-    server.hub.replication.set_backlog_long(true);
-    assert!(waits(&mut server, "GET k"));
-    assert!(!waits(&mut server, "EXISTS k"));
 }

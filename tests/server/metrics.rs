@@ -137,7 +137,6 @@ fn the_pages_contain_exactly_the_metrics_of_the_catalogue() {
         path,
         size_bytes: 8 << 20,
         daily_bytes: 5,
-        has_readers: true,
         memory_bytes: 0,
         clock: with_flash.clock.clone(),
     };

@@ -52,8 +52,6 @@ cluster-port: 16379
 metrics-port: 9121
 cluster-seeds: {{ include "larder.name" . }}-nodes
 dir: {{ if .Values.persistence.enabled }}/data{{ end }}
-{{- /* A pod can write nowhere else, so the file of a flash tier is in `dir`. */}}
-flash-dir:
 {{- /* Files follow a change of their Secret, so a rotation needs no restart. */}}
 requirepass-file: /secrets/auth/requirepass
 cluster-secret-file: /secrets/auth/cluster-secret
@@ -83,8 +81,8 @@ cluster-bootstrap-expect:
 {{/* The variables for the chart's parameters and for those of `config`. */}}
 {{- define "larder.environment" -}}
 {{- $parameters := include "larder.ownParameters" . | fromYaml -}}
-{{- if and (index .Values.config "flash-size") (not .Values.persistence.enabled) -}}
-  {{- fail "config.flash-size: the file needs a volume; set persistence.enabled, or remove the parameter" -}}
+{{- if index .Values.config "flash-size" -}}
+  {{- fail "config.flash-size: the flash tier is for single servers, and the chart runs a cluster; remove the parameter" -}}
 {{- end -}}
 {{- range $name, $value := .Values.config -}}
   {{- if hasKey $parameters $name -}}

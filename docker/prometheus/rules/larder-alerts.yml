@@ -331,7 +331,7 @@ groups:
           description: >-
             {{ $labels.node }} evicts the keys whose values it cannot read or write, and serves those in memory.
             `larder status` has the error. Check the disk of flash-dir or dir, and the kernel's log. A tier that is off
-            needs a restart of its node.
+            needs a restart of the server.
 
       - alert: LarderEvictionsLowerHitRatio
         expr: >-

@@ -233,7 +233,6 @@ fn add_overview(object: &mut Value, overview: &Overview) {
     }
     object["stop_obstacle"] = json!(overview.stop_obstacle);
     object["compression"] = json!(overview.compression);
-    object["flash"] = json!(overview.flash);
     object["checks"] = json!(overview.checks);
     object["nodes"] = json!(overview.nodes);
     object["databases"] = databases.into();

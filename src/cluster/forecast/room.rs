@@ -82,22 +82,7 @@ impl NodeMemory {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeSize {
     pub memory: NodeMemory,
-    /// The values on its flash tier, and the most that it can hold without an eviction. Both are 0 without a tier.
-    pub flash: NodeMemory,
     pub key_count: KeyCount,
-}
-
-impl NodeSize {
-    /// The room for the keys of a node that has spilled values, or has none. Those of the latter may not suit a tier.
-    fn room(self, is_for_spilled: bool) -> NodeMemory {
-        if !is_for_spilled || self.memory.limit_bytes == 0 {
-            return self.memory;
-        }
-        NodeMemory {
-            used_bytes: self.memory.used_bytes.saturating_add(self.flash.used_bytes),
-            limit_bytes: self.memory.limit_bytes.saturating_add(self.flash.limit_bytes),
-        }
-    }
 }
 
 impl Situation<'_> {
@@ -107,22 +92,18 @@ impl Situation<'_> {
         let leaves = |member: &&Member| member.id == leaving || member.state == MembershipState::Draining;
         let mut copied = NodeMemory::default();
         let mut keys = 0u64;
-        let mut has_spilled = false;
         for member in self.table.members.iter().filter(leaves).filter(|member| self.is_up(member)) {
-            let NodeSize { memory, flash, key_count } =
-                self.sizes.get(&member.id).copied().unwrap_or_default();
+            let NodeSize { memory, key_count } = self.sizes.get(&member.id).copied().unwrap_or_default();
             // Only the slots without a replica are copied.
             let slots = SlotCounts::of(self.table, member.id);
             let part = |whole: u64, of: u64| {
                 (u128::from(whole) * u128::from(slots.unreplicated) / u128::from(of.max(1))) as u64
             };
-            has_spilled |= flash.used_bytes > 0;
-            let bytes = part(memory.used_bytes.saturating_add(flash.used_bytes), slots.owned + slots.copied);
+            let bytes = part(memory.used_bytes, slots.owned + slots.copied);
             copied.used_bytes = copied.used_bytes.saturating_add(bytes);
             keys = keys.saturating_add(part(key_count.keys, slots.owned));
         }
-        let targets = self.target_sizes(leaving).map(|size| size.room(has_spilled));
-        Shortfall::forecast(copied, keys, &Vec::from_iter(targets))
+        Shortfall::forecast(copied, keys, &Vec::from_iter(self.drain_targets(leaving)))
     }
 
     /// Free memory of the nodes that would receive the slots of a member.
@@ -132,14 +113,10 @@ impl Situation<'_> {
 
     /// Memory of each node that would receive the slots of a member.
     pub(super) fn drain_targets(&self, leaving: NodeId) -> impl Iterator<Item = NodeMemory> {
-        self.target_sizes(leaving).map(|size| size.memory)
-    }
-
-    fn target_sizes(&self, leaving: NodeId) -> impl Iterator<Item = NodeSize> {
         let is_target =
             move |member: &&Member| member.id != leaving && member.accepts_slots() && self.is_up(member);
         let targets = self.table.members.iter().filter(is_target);
-        targets.map(|member| self.sizes.get(&member.id).copied().unwrap_or_default())
+        targets.map(|member| self.sizes.get(&member.id).map(|size| size.memory).unwrap_or_default())
     }
 }
 

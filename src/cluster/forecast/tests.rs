@@ -28,7 +28,6 @@ fn seen<'a>(table: &'a SlotTable, voters: &'a [NodeId]) -> Situation<'a> {
 fn sizes(table: &SlotTable, used_bytes: u64) -> BTreeMap<NodeId, NodeSize> {
     let size = |id| NodeSize {
         memory: NodeMemory { used_bytes, limit_bytes: 100 },
-        flash: NodeMemory::default(),
         key_count: KeyCount { keys: 1_000, slots: table.owned_slots(id).len() as u64 },
     };
     (0..3).map(|number| (id(number), size(id(number)))).collect()

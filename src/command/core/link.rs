@@ -111,7 +111,7 @@ pub enum Refusal {
     Moved(NodeId),
     ClusterDown,
     SlotNotServed,
-    /// A script holds the slot, or the flash disk is slow. The request may wait for that, but not on a shared link.
+    /// A script holds the slot. The request may wait for its end, but not on a shared link.
     SlotBusy,
     /// The node lacks the script of an EVALSHA.
     NoScript,
@@ -174,7 +174,7 @@ impl Refusal {
 #[derive(Debug, Default)]
 pub struct LinkSession {
     refused_slots: Option<Box<SlotSet>>,
-    /// A script or the flash disk was the reason for a refusal.
+    /// A script was the reason for a refusal.
     is_busy: bool,
     /// See [`LinkMessage::Share`].
     pub is_shared: bool,
@@ -198,7 +198,7 @@ impl LinkSession {
         self.refused_slots.get_or_insert_default().insert(slot);
     }
 
-    /// Records a request refused because of a script or the flash disk, and returns its error. `slot` is `None` if it is unknown.
+    /// Records a request refused because of a script, and returns its error. `slot` is `None` if it is unknown.
     pub(crate) fn record_busy(&mut self, slot: Option<Slot>) -> Error {
         if let Some(slot) = slot {
             self.record_refusal(slot);

@@ -29,7 +29,6 @@ use larder_hub::Hub;
 use larder_hub::mailboxes::replication::WritePosition;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_store::key::Key;
 use larder_store::shard_set::ShardSet;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
@@ -60,20 +59,6 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     };
     if let Some(writes) = &mut cx.session.replicated_writes {
         writes.end_command(waits, runs_commands || !cx.data.keeps_locks);
-    }
-}
-
-/// Notes that a command has brought values back from the flash tier, and thus added them to the log. Its reply waits for the
-/// replicas while the backlog is long. Otherwise reads alone could overflow it, which costs the replicas their copies.
-pub(crate) fn record_install(cx: &mut Cx<'_>, keys: &[Key<'_>]) {
-    if !cx.hub.replication.is_backlog_long() || cx.worker.config().cluster_write_acks == WriteAcks::None {
-        return;
-    }
-    for key in keys {
-        note_slot(cx, key.slot);
-    }
-    if let Some(writes) = &mut cx.session.replicated_writes {
-        writes.end_command(true, false);
     }
 }
 

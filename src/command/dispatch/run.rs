@@ -185,18 +185,14 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 
 #[inline(always)]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    if cx.data.keyspace.may_have_stubs() {
-        call_with_flash(cx, command, args)
-    } else {
-        call_in_memory(cx, command, args)
-    }
+    if cx.worker.has_flash { call_with_flash(cx, command, args) } else { call_in_memory(cx, command, args) }
 }
 
 #[inline(never)]
 fn call_with_flash(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
     let is_nested = cx.data.keeps_locks;
-    let installed = cold_values::install(cx, iter::once((command, *args)));
-    let result = installed.and_then(|()| call_in_memory(cx, command, args));
+    let promoted = cold_values::promote(cx, iter::once((command, *args)));
+    let result = promoted.and_then(|()| call_in_memory(cx, command, args));
     if cx.must_retry {
         return result;
     }

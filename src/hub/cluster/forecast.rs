@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use rustix::fs::statvfs;
 
 use crate::Hub;
-use crate::cluster::{NodeState, NodeStatus, node_flash, node_memory};
+use crate::cluster::{NodeState, NodeStatus, node_memory};
 use crate::mailboxes::persistence::Ending;
 use larder_cluster::forecast::{KeyCount, Obstacle, Situation, Step};
 use larder_cluster::id::NodeId;
@@ -44,7 +44,6 @@ impl Hub {
         let mut sizes = status.sizes.clone();
         let own = sizes.entry(status.node_id).or_default();
         own.memory = node_memory(&self.keyspace);
-        own.flash = node_flash(&self.keyspace);
         if let Some(keys) = self.keyspace.entries_unless_busy(0) {
             let slots = view.table.owned_slots(status.node_id).hash_part().len() as u64;
             own.key_count = KeyCount { keys, slots };

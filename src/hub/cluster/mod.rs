@@ -407,15 +407,6 @@ impl ClusterHandle {
     }
 }
 
-/// The flash tier of this node, for the forecast of a drain. The limit is 0 only without a tier.
-pub fn node_flash(keyspace: &Keyspace) -> NodeMemory {
-    let used_bytes = keyspace.flash_used_bytes();
-    NodeMemory {
-        used_bytes,
-        limit_bytes: (used_bytes + keyspace.flash_free_bytes()).max(keyspace.has_flash().into()),
-    }
-}
-
 /// The memory of this node, for the forecast of a drain. Reusable memory counts as free: new keys fill it first.
 pub fn node_memory(keyspace: &Keyspace) -> NodeMemory {
     NodeMemory {

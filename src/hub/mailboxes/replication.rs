@@ -44,7 +44,6 @@ pub struct WritePosition {
 pub struct Replication {
     is_active: AtomicBool,
     is_lagging: AtomicBool,
-    is_backlog_long: AtomicBool,
     /// Whether `shortage` has any entry.
     lacks_room: AtomicBool,
     shortage: RwLock<Shortage>,
@@ -109,7 +108,6 @@ impl Replication {
         Self {
             is_active: AtomicBool::new(false),
             is_lagging: AtomicBool::new(false),
-            is_backlog_long: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
             shortage: RwLock::default(),
             failovers: AtomicU32::new(0),
@@ -144,18 +142,6 @@ impl Replication {
         // Each command reads this cache line, so it is written only for a change.
         if self.is_lagging() != is_lagging {
             self.is_lagging.store(is_lagging, Ordering::Relaxed);
-        }
-    }
-
-    /// Whether the log has so many changes which a replica lacks that even those of reads must wait.
-    pub fn is_backlog_long(&self) -> bool {
-        self.is_backlog_long.load(Ordering::Relaxed)
-    }
-
-    /// Sets [`Self::is_backlog_long`].
-    pub fn set_backlog_long(&self, is_long: bool) {
-        if self.is_backlog_long() != is_long {
-            self.is_backlog_long.store(is_long, Ordering::Relaxed);
         }
     }
 

@@ -34,7 +34,7 @@ pub struct Overview {
     pub total: Load,
     /// The sum of all nodes.
     pub compression: CompressionEffect,
-    /// The sum of the nodes that have a flash tier; `None` if there are none. `read_us` is that of the slowest node.
+    /// `None` without a flash tier, which only a single server can have.
     pub flash: Option<FlashUse>,
     /// Loads from the source of the data that GUARD and GETLEASE have saved since the start of the nodes.
     pub saved_loads: u64,
@@ -111,7 +111,7 @@ pub struct CompressionEffect {
     pub cores: f64,
 }
 
-/// The fill, the reads and the wear of the flash tier, on a node or on all.
+/// The fill, the reads and the wear of the flash tier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FlashUse {
     /// The size of the file.
@@ -122,7 +122,7 @@ pub struct FlashUse {
     pub hits: f64,
     /// The mean duration of a read from the disk in the last seconds; 0 without reads.
     pub read_us: u64,
-    /// Since the start of the node.
+    /// Since the start of the server.
     pub written_bytes: u64,
     /// The bytes that may be written in a day.
     pub budget_bytes: u64,
@@ -209,8 +209,6 @@ pub struct NodeRow {
     pub replica_slots: u32,
     pub load: Option<Load>,
     pub compression: CompressionEffect,
-    /// `None` without a flash tier, and if the node does not answer.
-    pub flash: Option<FlashUse>,
 }
 
 /// Consecutive hash slots with the same owner and target. Nodes are positions in [`Overview::nodes`].

@@ -6,9 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::events::Event;
 use crate::overview::keys::KeyUsage;
-use crate::overview::model::{
-    BusyClient, CompressionEffect, Condition, FlashUse, Load, Series, SlowCommand, WaitRow,
-};
+use crate::overview::model::{BusyClient, CompressionEffect, Condition, Load, Series, SlowCommand, WaitRow};
 use larder_cluster::health::Health;
 use larder_cluster::id::NodeId;
 
@@ -55,15 +53,13 @@ impl Report {
     }
 }
 
-/// A node's statistics of compression and of its flash tier, and the disk space for its next snapshot.
+/// A node's statistics of compression, and the disk space for its next snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Storage {
     pub compression: CompressionEffect,
     pub gain: Gain,
     /// `None` unless the node saves snapshots without a command.
     pub disk: Option<DiskRoom>,
-    /// `None` without a tier.
-    pub flash: Option<FlashUse>,
 }
 
 /// The memory that a node with `compression no` would save with compression.

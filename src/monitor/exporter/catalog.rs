@@ -134,7 +134,7 @@ catalog! {
             |now| now.flash.stubs.record_bytes;
         Gauge "larder_flash_values" []
             "Keys whose values are on the flash tier."
-            |now| now.flash.stubs.disk_values();
+            |now| now.flash.stubs.values;
         Counter "larder_flash_hits_total" []
             "Values that commands have brought back from the flash tier. All other hits are from memory."
             |now| now.flash.hits;
@@ -444,9 +444,6 @@ catalog! {
         Gauge "larder_cluster_members" []
             "Nodes in the slot table, also those that are down (cluster nodes only, like all metrics below)."
             |now| now.view.table.members.len();
-        Gauge "larder_flash_lost_copies" []
-            "Values that primaries have on their flash tiers, and that this replica lacks. A failover would evict them."
-            |now| now.hub.keyspace.lost_copies();
         Gauge "larder_cluster_members_down" []
             "Nodes that the slot table lists as failed or stopped."
             |now| now.view.table.members.len() - now.view.table.present().count();

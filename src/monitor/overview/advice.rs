@@ -43,7 +43,7 @@ pub(crate) fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: 
     Advice { curve: curve.into(), sentences, rules, ..Advice::default() }
 }
 
-/// The advice if a node has a flash tier. The simulations lack the tier, so their curve would count its hits as misses.
+/// The advice for a server with a flash tier. The simulations lack the tier, so their curve would count its hits as misses.
 pub(crate) fn advise_with_flash(prefixes: &[PrefixRow]) -> Advice {
     let sentence = "There is no prediction of the hit ratio with a flash tier. More memory would mainly turn hits from \
         the disk into hits from memory.";

@@ -320,8 +320,6 @@ mod tests {
             ("unixsocket", "/hidden"),
             ("port", "7000"),
             ("maxmemory", "1gb"),
-            ("flash-size", "8gb"),
-            ("flash-daily-writes", "1gb"),
         ]);
         assert_eq!(own, configured(&[]));
     }

@@ -1,4 +1,4 @@
-//! The flash tier in the overview: the use on this node, and the sum of all nodes.
+//! The flash tier in the overview of a single server.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,7 @@ impl FlashReadings {
         self.0.push_back(Reading { at_ns, hits, disk_reads: disk.reads, read_ns: disk.read_ns });
     }
 
-    /// The present use of the tier; `None` without one. The node has `all_hits` each second.
+    /// The present use of the tier; `None` without one. The server has `all_hits` each second.
     pub(crate) fn present(&self, hub: &Hub, all_hits: f64) -> Option<FlashUse> {
         let TierStats { disk, stubs, .. } = hub.keyspace.flash_stats()?;
         let first = self.0.front().copied().unwrap_or_default();
@@ -49,19 +49,5 @@ impl FlashReadings {
             budget_left_bytes: disk.budget_left_bytes,
             is_failing: disk.trouble.is_some(),
         })
-    }
-}
-
-/// The use of two tiers together.
-pub(crate) fn sum(one: FlashUse, other: FlashUse) -> FlashUse {
-    FlashUse {
-        size_bytes: one.size_bytes.saturating_add(other.size_bytes),
-        used_bytes: one.used_bytes.saturating_add(other.used_bytes),
-        hits: one.hits + other.hits,
-        read_us: one.read_us.max(other.read_us),
-        written_bytes: one.written_bytes.saturating_add(other.written_bytes),
-        budget_bytes: one.budget_bytes.saturating_add(other.budget_bytes),
-        budget_left_bytes: one.budget_left_bytes.saturating_add(other.budget_left_bytes),
-        is_failing: one.is_failing || other.is_failing,
     }
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use crate::overview::flash::FlashReadings;
 use larder_hub::Hub;
-use larder_hub::overview::model::{Load, Series};
+use larder_hub::overview::model::{FlashUse, Load, Series};
 use larder_hub::stats::histogram::Distribution;
 
 /// The duration and the number of the steps of a series.
@@ -50,7 +50,7 @@ pub(crate) struct History {
     evictions: u64,
     /// The oldest first.
     compression: VecDeque<CpuReading>,
-    pub flash: FlashReadings,
+    flash: FlashReadings,
 }
 
 impl History {
@@ -123,6 +123,11 @@ impl History {
             counts(series).map(|column| column[from..].iter().sum::<u64>() as f64 / seconds);
         let p99_us = series.p99_us[from..].iter().copied().max().unwrap_or(0);
         Load { requests, hits, misses, evictions, errors, p99_us, ..Load::default() }
+    }
+
+    /// The use of the flash tier in the last seconds; `None` without one.
+    pub(crate) fn present_flash(&self, hub: &Hub) -> Option<FlashUse> {
+        self.flash.present(hub, self.present_load().hits)
     }
 }
 

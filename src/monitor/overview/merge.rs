@@ -8,7 +8,7 @@ use crate::overview::advice::{advise, advise_with_flash, describe_use};
 use crate::overview::checks::{self, CheckedNode};
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
-use crate::overview::{flash, gain, waits};
+use crate::overview::{gain, waits};
 use larder_cluster::forecast::Obstacle;
 use larder_cluster::health::{Health, HealthStatus};
 use larder_cluster::id::NodeId;
@@ -16,7 +16,7 @@ use larder_cluster::slot_table::SlotTable;
 use larder_hub::events;
 use larder_hub::overview::keys::{ROWS_MAX, main_prefixes};
 use larder_hub::overview::model::{
-    CompressionEffect, Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series,
+    CompressionEffect, Condition, Connect, FlashUse, Load, NodeRow, Overview, PrefixRow, Series,
 };
 use larder_hub::overview::report::Report;
 
@@ -34,6 +34,8 @@ pub(crate) struct OwnView<'a> {
     pub leader: Option<NodeId>,
     /// The forecast for the stop of any node.
     pub stop_obstacle: Option<Obstacle>,
+    /// `None` without a flash tier.
+    pub flash: Option<FlashUse>,
     /// Unix time.
     pub now_ms: u64,
 }
@@ -74,8 +76,7 @@ impl Reports {
             .map(|report| CheckedNode { name: &report.name, setup: &report.setup, disk: report.storage.disk })
             .collect();
         let health = worst_health(&view.health, &current);
-        let flash = current.iter().filter_map(|report| report.storage.flash).reduce(flash::sum);
-        let advice = match flash {
+        let advice = match view.flash {
             Some(_) => advise_with_flash(&prefixes),
             None => advise(current.iter().map(|report| &report.usage.curve), &prefixes),
         };
@@ -92,7 +93,7 @@ impl Reports {
             has_names: true,
             total: total_load(&current),
             compression: total_compression(&current),
-            flash,
+            flash: view.flash,
             saved_loads: current.iter().map(|report| report.saved_loads).fold(0, u64::saturating_add),
             recent: sum_series(RECENT, |report| &report.recent),
             hour: sum_series(HOUR, |report| &report.hour),
@@ -111,7 +112,7 @@ impl Reports {
         };
         overview.checks.splice(..0, checks::check_losses(&overview.events, view.now_ms));
         waits::add_advice(&mut overview.advice, &overview.waits);
-        if overview.advice.curve.is_empty() && flash.is_none() {
+        if overview.advice.curve.is_empty() && view.flash.is_none() {
             overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
         }
         gain::add_advice(&mut overview.advice, current.iter().map(|report| report.storage.gain));

@@ -59,7 +59,7 @@ pub fn start_overview(hub: &Arc<Hub>, addresses: &[SocketAddr]) -> io::Result<()
         let tasks = join3(
             record_history(&hub, &history),
             make_reports(&hub, &history),
-            make_overviews(&hub, address),
+            make_overviews(&hub, &history, address),
         );
         runtime.block_on(tasks);
     };
@@ -120,7 +120,7 @@ impl Examination {
     }
 }
 
-async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
+async fn make_overviews(hub: &Hub, history: &RefCell<History>, address: Option<SocketAddr>) {
     let mut reports = Reports::default();
     loop {
         hub.overviews.overview.wanted().await;
@@ -138,6 +138,7 @@ async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
             table: hub.cluster.is_enabled().then_some(&view.table),
             leader: status.leader,
             stop_obstacle: status.situation(&view.table).forecast(Step::StopAny),
+            flash: history.borrow().present_flash(hub),
             now_ms: hub.clock.wall_ms(),
         });
         hub.overviews.overview.publish(RenderedOverview::new(hub, &overview, state, begun_ns));

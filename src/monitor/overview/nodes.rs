@@ -30,7 +30,6 @@ pub(crate) fn reported_row(report: &Report) -> NodeRow {
         started_ms: Some(report.started_ms),
         load: Some(report.load),
         compression: report.storage.compression,
-        flash: report.storage.flash,
         ..NodeRow::default()
     }
 }

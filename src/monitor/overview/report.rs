@@ -22,7 +22,6 @@ pub(crate) fn own_report(
 ) -> Report {
     let name = hub.node_name();
     let (condition, waits_for) = condition(hub);
-    let rates = history.present_load();
     Report {
         id: hub.cluster.status().node_id,
         run_id: hub.process.run_id.clone(),
@@ -37,7 +36,7 @@ pub(crate) fn own_report(
             clients: hub.clients.connected() as u64,
             used_bytes: hub.keyspace.counted_bytes(),
             limit_bytes: hub.keyspace.limit_bytes(),
-            ..rates
+            ..history.present_load()
         },
         saved_loads: hub.stats.threads().map(|stats| stats.saved_loads.get()).sum(),
         recent: history.recent().clone(),
@@ -55,7 +54,6 @@ pub(crate) fn own_report(
             },
             gain,
             disk: checks::own_disk(hub),
-            flash: history.flash.present(hub, rates.hits),
         },
         name,
     }

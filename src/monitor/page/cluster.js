@@ -1,4 +1,4 @@
-// The nodes, their flash tiers, and the map of the slots with their migrations. A node has the same colour in all.
+// The nodes, the map of the slots with their migrations, and the flash tier of a single server. A node has one colour.
 
 import { byId, element, renderPanel } from "./dom.js";
 import { NO_VALUE, count, counted, elapsed, hitRatio, latency, percent, short, size, sum } from "./format.js";
@@ -93,37 +93,30 @@ const gauge = (bytes, limitBytes) => [
 ];
 
 // Needs the colours of `showNodes`.
-export function showFlash({ nodes, total, flash }) {
+export function showFlash({ nodes: [server], total, flash }) {
   byId("flash").hidden = !flash;
   if (!flash) return;
-  const rows = nodes.filter((node) => node.flash).map((node) => ({ ...node, title: label(node) }));
-  // The hits from memory of this row include the nodes without a tier.
-  if (nodes.length > 1) rows.push({ title: "all nodes", load: total, flash: { ...flash, is_failing: false } });
-  const name = ({ title, flash }) => [title, flash.is_failing && element("small.condition", {}, "failing")];
-  const wear = ({ flash }) => [
+  const name = () => [label(server), flash.is_failing && element("small.condition", {}, "failing")];
+  const wear = () => [
     gauge(flash.budget_bytes - flash.budget_left_bytes, flash.budget_bytes),
     element("small", {}, `${size(flash.written_bytes)} written in all`),
   ];
   const columns = [
     { title: "Name", class: "identity", cell: name },
-    { title: "File", class: "gauge", cell: ({ flash }) => gauge(flash.used_bytes, flash.size_bytes) },
-    {
-      title: "Memory hits/s",
-      class: "number optional",
-      cell: ({ load, flash }) => short(Math.max(load.hits - flash.hits, 0)),
-    },
-    { title: "Disk hits/s", class: "number optional", cell: ({ flash }) => short(flash.hits) },
+    { title: "File", class: "gauge", cell: () => gauge(flash.used_bytes, flash.size_bytes) },
+    { title: "Memory hits/s", class: "number optional", cell: () => short(Math.max(total.hits - flash.hits, 0)) },
+    { title: "Disk hits/s", class: "number optional", cell: () => short(flash.hits) },
     {
       title: "Disk read",
       class: "number optional",
-      cell: ({ flash }) => (flash.read_us > 0 ? latency(flash.read_us) : NO_VALUE),
+      cell: () => (flash.read_us > 0 ? latency(flash.read_us) : NO_VALUE),
     },
     { title: "Budget spent", class: "gauge", cell: wear },
   ];
   renderPanel(
     "flash",
     heading("Flash tier"),
-    table(columns, rows, ({ flash }) => ({ class: flash.is_failing && "warning" })),
+    table(columns, [server], () => ({ class: flash.is_failing && "warning" })),
   );
 }
 

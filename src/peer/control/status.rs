@@ -21,7 +21,7 @@ use larder_base::limits::GOSSIP_FULL_NODES;
 use larder_cluster::forecast::{Awaited, NodeSize, Obstacle, Step};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{MembershipState, TableVersion};
-use larder_hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_flash, node_memory};
+use larder_hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use larder_raft::RaftStatus;
 
 /// Longest time between two updates of the status.
@@ -131,13 +131,9 @@ fn announce_status(node: &Arc<Node>, status: &NodeStatus) {
 /// Announces the memory of this node, from which others forecast a drain. Small changes are not worth a message.
 fn announce_memory(node: &Arc<Node>) {
     let memory = node_memory(&node.hub().keyspace);
-    let flash = node_flash(&node.hub().keyspace);
     node.gossip().update_metadata(|metadata| {
         if memory.has_changed_since(metadata.memory) {
             metadata.memory = memory;
-        }
-        if flash.has_changed_since(metadata.flash) {
-            metadata.flash = flash;
         }
     });
 }
@@ -193,7 +189,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
 }
 
 fn announced_size(peer: &PeerMetadata) -> NodeSize {
-    NodeSize { memory: peer.metadata.memory, flash: peer.metadata.flash, key_count: peer.metadata.key_count }
+    NodeSize { memory: peer.metadata.memory, key_count: peer.metadata.key_count }
 }
 
 fn known_leader(node: &Arc<Node>, raft: &RaftStatus) -> Option<NodeId> {

@@ -43,7 +43,6 @@ pub struct NodeMetadata {
     pub cannot_vote: bool,
     /// Other nodes forecast with it whether their keys will fit.
     pub memory: NodeMemory,
-    pub flash: NodeMemory,
     /// Other nodes estimate with it the keys that are moved or lost.
     pub key_count: KeyCount,
     /// The same for the databases from 1 to 15 that the node owns, by their numbers.
@@ -86,10 +85,6 @@ impl NodeMetadata {
             text("keys", format!("{}:{}", self.key_count.keys, self.key_count.slots)),
             text("dbkeys", self.database_keys.iter().map(|(db, keys)| format!("{db}:{keys};")).collect()),
         ];
-        // A node without a tier announces nothing, and one with a tier keeps a limit.
-        if self.flash.limit_bytes > 0 {
-            values.push(text("flash", format!("{}:{}", self.flash.used_bytes, self.flash.limit_bytes)));
-        }
         values.extend(self.clock_step.map(|step| text("step", step.to_string())));
         values.extend([text(INCARNATION, incarnation.to_string()), text(ID, id.to_string())]);
         values
@@ -164,17 +159,15 @@ impl NodeMetadata {
                     self.database_keys.insert(db.parse().ok()?, keys.parse().ok()?);
                 }
             }
-            "memory" => self.memory = parse_memory(value)?,
-            "flash" => self.flash = parse_memory(value)?,
+            "memory" => {
+                let (used_bytes, limit_bytes) = value.split_once(':')?;
+                self.memory.used_bytes = used_bytes.parse().ok()?;
+                self.memory.limit_bytes = limit_bytes.parse().ok()?;
+            }
             _ => {}
         }
         Some(())
     }
-}
-
-fn parse_memory(value: &str) -> Option<NodeMemory> {
-    let (used_bytes, limit_bytes) = value.split_once(':')?;
-    Some(NodeMemory { used_bytes: used_bytes.parse().ok()?, limit_bytes: limit_bytes.parse().ok()? })
 }
 
 /// Whether `value` is short and has no separators, so that replies such as `CLUSTER NODES` stay parseable.
@@ -235,7 +228,6 @@ mod tests {
             cluster: ClusterId(5),
             cannot_vote: true,
             memory: NodeMemory { used_bytes: 3, limit_bytes: 1 << 40 },
-            flash: NodeMemory { used_bytes: 5, limit_bytes: 1 << 42 },
             key_count: KeyCount { keys: 9, slots: 4 },
             database_keys: [(1, 70), (15, 0)].into(),
             clock_step: Some(2),

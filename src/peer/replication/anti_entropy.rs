@@ -220,7 +220,7 @@ impl<'a> KeySampler<'a> {
         let flags: BTreeMap<Vec<u8>, Arc<AtomicBool>> =
             suspects.into_iter().map(|suspect| (suspect.name, Arc::default())).collect();
         for (name, flag) in &flags {
-            with_db(hub, self.slot, |db| db.observers_mut().watch_digest(name, Arc::clone(flag))).await;
+            with_db(hub, self.slot, |db| db.observers_mut().watch(name, Arc::clone(flag))).await;
         }
         let is_at_rest = |name: &Vec<u8>| !flags[name].load(Ordering::Relaxed);
         let at_rest = || flags.keys().filter(|name| is_at_rest(name)).cloned().collect();

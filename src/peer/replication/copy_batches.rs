@@ -61,7 +61,7 @@ impl CopyBatches {
         let mut batch = SlotSet::default();
         let mut bytes = 0;
         for (index, slot) in slots.iter().take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX)).enumerate() {
-            bytes += keyspace.copied_slot_bytes(slot);
+            bytes += keyspace.plain_slot_bytes(slot);
             // A larger slot is a batch of its own, so that its failure is logged at once and delays no other slot.
             if index > 0 && bytes > BATCH_BYTES_MAX {
                 break;

@@ -6,7 +6,6 @@
 //!
 //! Commands on the slots wait only if clients write faster than the changes can be sent. The copy would never end.
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -60,8 +59,6 @@ const DEFERRED_SHARE: usize = 4;
 const COMPARED_PER_STEP: usize = 64;
 /// Pause while a script runs.
 const SCRIPT_WAIT_MS: u64 = 20;
-/// Time between two checks whether the flash disk is stalled.
-const STALL_CHECK_MS: u64 = 100;
 /// Pause while the stream opens or catches up.
 const RETRY_MS: u64 = 1;
 
@@ -314,10 +311,7 @@ impl<'a> FirstCopy<'a> {
     /// Sends messages while at least `least` bytes are buffered.
     async fn send_messages(&mut self, least: usize) -> Result<(), TransferError> {
         loop {
-            while self.send_buffer.fill(&mut self.buffer, MESSAGE_BYTES) && self.buffer.len() < MESSAGE_BYTES
-            {
-                self.read_spilled_string().await?;
-            }
+            self.send_buffer.fill(&mut self.buffer, MESSAGE_BYTES);
             if self.buffer.len() < least {
                 return Ok(());
             }
@@ -327,16 +321,6 @@ impl<'a> FirstCopy<'a> {
             match self.call(&request, &self.buffer).await? {
                 RpcResponse::Done => self.record_sent(),
                 other => return Err(other.into()),
-            }
-        }
-    }
-
-    /// Waits for the string at which the send buffer has stopped.
-    async fn read_spilled_string(&mut self) -> Result<(), TransferError> {
-        loop {
-            let reading = poll_fn(|cx| self.send_buffer.poll_cold(cx.waker()));
-            if let Ok(result) = timeout(Duration::from_millis(STALL_CHECK_MS), reading).await {
-                return result.map_err(|_| TransferError::FlashStalled);
             }
         }
     }

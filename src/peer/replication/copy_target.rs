@@ -7,14 +7,14 @@ use crate::rpc::message::{CopyRequest, RpcResponse};
 use crate::slots::claim::Claim;
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
-use crate::task_yield::{wait_for_flash, wait_for_shards, wait_for_training, yield_to_others};
+use crate::task_yield::{wait_for_shards, wait_for_training, yield_to_others};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::digest::{CopyRepair, Listing};
+use larder_store::transfer::digest::CopyRepair;
 use larder_store::transfer::export::UNCHANGED_KEYS_MAX;
 use larder_store::transfer::incoming::{IncomingSlots, LostKey};
 
@@ -22,8 +22,6 @@ use larder_store::transfer::incoming::{IncomingSlots, LostKey};
 const LIST_STEPS_MAX: usize = 64;
 /// Such steps that run without a pause. They list as many keys as one step of a copy applies.
 const LIST_STEPS_PER_TURN: usize = 8;
-/// Waits of one message for the flash tier: one or two seconds, far less than the timeout of its primary.
-const FLASH_WAITS_MAX: u32 = 1000;
 const COPY_ENDED: &str = "the slots have another owner, or FLUSHALL removed the copied keys";
 
 /// A first copy that this node receives. Its methods return the reason if the copy has failed.
@@ -92,13 +90,9 @@ impl IncomingCopy {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
             let Some(&slot) = self.unlisted.last() else { break };
-            let listing = Listing {
-                seed,
-                now_ms: self.hub.clock.wall_ms(),
-                wants_lost_strings: self.hub.keyspace.can_keep_spilled_copies(),
-            };
+            let now_ms = self.hub.clock.wall_ms();
             let next = self.hub.keyspace.with_slot(slot, |db, number| {
-                CopyRepair::new(db).list_outdated_step(number, self.position, listing, &mut keys)
+                CopyRepair::new(db).list_outdated_step(number, self.position, seed, now_ms, &mut keys)
             });
             self.position = next.unwrap_or_default();
             if next.is_none() {
@@ -119,10 +113,8 @@ impl IncomingCopy {
         self.incoming.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
         let _claim = self.claim()?;
         let mut rest = records;
-        let mut flash_waits_left = FLASH_WAITS_MAX;
         while !rest.is_empty() {
             wait_for_training(&self.hub.keyspace).await;
-            wait_for_flash(&self.hub.keyspace, &mut flash_waits_left).await;
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
             match self.incoming.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {

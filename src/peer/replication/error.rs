@@ -20,8 +20,6 @@ pub enum TransferError {
     CopyLost,
     #[error("the other node is full; add a node or raise maxmemory")]
     NoRoom,
-    #[error("the flash disk of this node does not answer")]
-    FlashStalled,
     #[error(transparent)]
     Rpc(#[from] RpcError),
     #[error("{0}")]

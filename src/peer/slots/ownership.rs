@@ -35,7 +35,6 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::NO_REPLICAS;
 use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
 use larder_hub::Hub;
-use larder_store::transfer::record::SPILL_LEVEL;
 use larder_store::transfer::slots::{PURGED_PER_STEP, SlotRole};
 
 /// Maximum number of empty slots in one purge step.
@@ -179,7 +178,6 @@ impl SlotOwnership {
             self.hub.keyspace.set_rebalanced(true);
         }
         self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
-        self.hub.keyspace.allow_spills(table.level >= SPILL_LEVEL);
         state.eviction_delay.follow(&table);
         self.drop_flushed_copies(&mut state);
         let lost = self.revoke(&mut state, &table);

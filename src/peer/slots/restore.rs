@@ -97,13 +97,9 @@ impl SlotOwnership {
         self.hub.replication.note_writes(|slot| unreplicated.contains(slot));
         // The loaded keys may need a little more memory than before, which must not cost any of them.
         keyspace.set_rebalanced(true);
-        let mut complete = SlotSet::from_ranges(&saved.complete).intersection(&others);
-        let copies = complete.union(&SlotSet::from_ranges(&saved.outdated).intersection(&others));
-        // Only a new copy brings the spilled strings of the primaries into an empty file.
-        for slot in copies.iter().filter(|slot| keyspace.has_lost_file_of(*slot)) {
-            complete.remove(slot);
-        }
-        let outdated = copies.without(&complete);
+        let complete = SlotSet::from_ranges(&saved.complete).intersection(&others);
+        let outdated = SlotSet::from_ranges(&saved.outdated).intersection(&others);
+        let copies = complete.union(&outdated);
         for slot in copies.iter() {
             keyspace.set_replica_slot(slot, true);
         }

@@ -19,22 +19,13 @@ use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_framing::ReplyFramer;
 use larder_resp::request::{RequestLimits, Scan, Scanner};
 
-/// The result of [`run_locally`].
-pub(crate) enum LocalOutcome {
-    Done(PartReply),
-    /// The slot is not served here now.
-    Unserved,
-    /// The part needs values from the flash disk. It has changed nothing, and can wait for them only on a link.
-    AwaitsDisk,
-}
-
-/// Runs a part as a link to this node would.
+/// Runs a part as a link to this node would. Returns `None` if the slot is not served here now.
 pub(crate) fn run_locally(
     context: &mut GatewayContext<'_>,
     proto: Proto,
     part: &mut RequestPart,
     notifier: &ReplyNotifier,
-) -> LocalOutcome {
+) -> Option<PartReply> {
     let mut session = Session::for_link(Arc::clone(&context.session.client));
     session.db = part.target.database();
     session.no_touch = context.session.no_touch;
@@ -53,9 +44,7 @@ pub(crate) fn run_locally(
     let mut is_refused = false;
     let mut last = Vec::new();
     while at < part.bytes.len() {
-        let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else {
-            return LocalOutcome::Unserved;
-        };
+        let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else { return None };
         let args = scanner.args(&part.bytes[at..]);
         let outcome = if handle_message(&context.worker.hub, &mut session, &mut reply, args) {
             CommandOutcome::Done
@@ -68,11 +57,7 @@ pub(crate) fn run_locally(
         }
         if outcome != CommandOutcome::Done {
             transaction::discard(&context.worker.hub, &mut session);
-            return if session.cold_reads.is_some() {
-                LocalOutcome::AwaitsDisk
-            } else {
-                LocalOutcome::Unserved
-            };
+            return None;
         }
         at += consumed_bytes;
         let may_have_messages = session.client.has(flag::TRACKING | flag::PUBSUB);
@@ -96,11 +81,7 @@ pub(crate) fn run_locally(
         }
         is_refused |= Refusal::decode(&last).is_some();
     }
-    if is_refused {
-        LocalOutcome::Unserved
-    } else {
-        LocalOutcome::Done(PartReply::new(&notifier.account, last))
-    }
+    (!is_refused).then(|| PartReply::new(&notifier.account, last))
 }
 
 /// Queues the messages behind the reply for the client, because the reply may become a part of another one.

@@ -65,7 +65,7 @@ impl RetryPolicy<'_> {
             _ => {}
         }
         if matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy)) {
-            // A script holds the slot, or the disk is slow, which is no outage. The other node ends the wait with an error if it takes too
+            // A script holds the slot, which is no outage. The other node ends the wait with an error if it takes too
             // long.
             part.held_since_ms = 0;
             return PartState::Unsent;

@@ -4,14 +4,11 @@
 //! release of the lock: with their values, or at a shutdown with their stubs.
 
 use std::collections::VecDeque;
-use std::task::Waker;
 
 use crate::capture::records::{ColdKey, KeyMeta, RecordBuffer};
-use crate::flash::cold::{ColdRecord, RecordRead};
-use crate::flash::stub::Place;
 use crate::value::ValueRef;
 use crate::value::rdb::{self, Dialect, opcode};
-use larder_flash::ReadError;
+use larder_flash::{PendingRead, ReadError};
 
 /// Name of the auxiliary field with a key on the flash tier. Its value is the key's record, with the stub as its string.
 pub const COLD_KEY_FIELD: &[u8] = b"larder-cold";
@@ -30,7 +27,7 @@ impl ColdKey {
 pub struct ColdKeys {
     keys: VecDeque<ColdKey>,
     /// Those of the first keys.
-    reads: VecDeque<RecordRead>,
+    reads: VecDeque<PendingRead>,
 }
 
 impl ColdKeys {
@@ -45,30 +42,24 @@ impl ColdKeys {
     /// for a key that is left out.
     pub fn push_value(&mut self, out: &mut RecordBuffer) -> Option<Result<(), ReadError>> {
         for key in self.keys.iter().take(READS_MAX).skip(self.reads.len()) {
-            self.reads.push_back(key.value.start_read(Waker::noop()));
+            self.reads.push_back(key.value.start_read());
         }
         let key = self.keys.pop_front()?;
         let plain = self.reads.pop_front()?.wait().and_then(|record| key.value.plain(record));
         Some(plain.map(|plain| key.push(&plain, out)))
     }
 
-    /// As [`Self::push_value`], with the stub in place of the value. It reads nothing. A cluster node `keeps_lost` stubs,
-    /// because its copies must have all keys.
-    pub fn push_stub(&mut self, out: &mut RecordBuffer, keeps_lost: bool) -> Option<Result<(), ReadError>> {
+    /// As [`Self::push_value`], with the stub in place of the value. It reads nothing.
+    pub fn push_stub(&mut self, out: &mut RecordBuffer) -> Option<Result<(), ReadError>> {
         let key = self.keys.pop_front()?;
-        let place = match &key.value.record {
-            ColdRecord::Memory(_) => return Some(key.value.read().map(|plain| key.push(&plain, out))),
-            // The next process cannot tell that a record was never written, or was evicted. So only readable ones are named.
-            ColdRecord::Disk(tier, location)
-                if !key.value.is_lost() && location.position >= tier.flash.floor() =>
-            {
-                Place::Disk(*location)
-            }
-            _ if keeps_lost => Place::Lost,
-            _ => return Some(Err(ReadError::Dropped)),
-        };
+        let flash = &key.value.tier.flash;
+        let location = key.value.stub.location;
+        // The next process cannot tell that a record was never written, or was evicted. So only readable ones are named.
+        if !flash.is_readable(location) || location.position < flash.floor() {
+            return Some(Err(ReadError::Dropped));
+        }
         let mut record = RecordBuffer::default();
-        key.push(key.value.stub(place).encode().as_bytes(), &mut record);
+        key.push(&key.value.stub.encode(), &mut record);
         out.keys += 1;
         out.tail.push(opcode::AUX);
         rdb::put_text(&mut out.tail, COLD_KEY_FIELD);

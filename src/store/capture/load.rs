@@ -59,9 +59,6 @@ impl Keyspace {
     /// Stores keys that belong to one shard, under one hold of its lock, and empties the list. Returns the number of
     /// keys for which there is no room.
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {
-        if keys.iter().any(|key| matches!(key.value, NewValue::Cold(_))) {
-            self.expect_stubs();
-        }
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
         self.train_if_needed(wanted_bytes);
         let _turn = self.wait_for_flash(wanted_bytes);

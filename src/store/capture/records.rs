@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
 use crate::capture::field_ttls::FieldTtlKeys;
 use crate::entry::{FREQUENCY_MAX, Queue};
-use crate::flash::cold::ColdValue;
+use crate::flash::stub::ColdValue;
 use crate::value::rdb::{self, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses, and is left out.

@@ -150,13 +150,9 @@ impl Db {
             self.evict_unreadable(found.handle);
             return Ok(None);
         };
-        let was_cold = self.table.cold(found.handle).is_some();
         // The entry gets the flag `raw`, so that the sweep does not compress it again. Clients see no change, because
         // OBJECT ENCODING reports `raw` for a string of this length anyway.
         self.convert_to_plain(found.handle, &plain, plain.len() >= PLAIN_BYTES_MIN)?;
-        if was_cold {
-            self.notify_replicas(key);
-        }
         Ok(self.peek(key))
     }
 

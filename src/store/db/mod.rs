@@ -223,17 +223,10 @@ impl Db {
             * self.table.index.slot_len(slot)
     }
 
-    /// As [`Db::slot_bytes`], if no value were compressed. Checksums have so much to read.
+    /// As [`Db::slot_bytes`], if no value were compressed. Copies and checksums have so much to read.
     pub fn plain_slot_bytes(&self, slot: LocalSlot) -> usize {
         (self.plain_bytes() - self.reusable_bytes()) / self.table.index.entries().max(1)
             * self.table.index.slot_len(slot)
-    }
-
-    /// As [`Db::plain_slot_bytes`], with the records on the disk. A copy has about so much to send.
-    pub(crate) fn copied_slot_bytes(&self, slot: LocalSlot) -> usize {
-        let mean_record_bytes =
-            self.table.stubs.totals.record_bytes as usize / self.table.index.entries().max(1);
-        self.plain_slot_bytes(slot) + mean_record_bytes * self.table.index.slot_len(slot)
     }
 
     /// As [`Db::used_bytes`], if no value were compressed.
@@ -268,8 +261,7 @@ impl Db {
             Some(StoredString::Compressed(compressed)) => Some(compressed),
             _ => None,
         }));
-        let shares = used().filter_map(|handle| table.belongings(handle).stub);
-        table.stubs.validate(shares, |slot| self.observers.is_replica_slot(slot));
+        table.stubs.validate(used().filter_map(|handle| table.belongings(handle).stub));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
         assert!(

@@ -152,28 +152,6 @@ impl Db {
         }
     }
 
-    /// Notifies the log, the copies in progress and the comparisons that a key's string was spilled or installed.
-    pub(super) fn notify_replicas(&mut self, key: &Key<'_>) {
-        let Some(observers) = self.observers.get_mut() else { return };
-        let slot = key.hashed.slot;
-        self.has_changed |= observers.notify_form(slot, key.bytes);
-        let Some(handle) = self.table.peek(key) else { return };
-        let state = KeyState::of(self.table.expires_at_ms(handle));
-        if let Some(mut writer) = self.log_writer()
-            && writer.log.has_slot(slot)
-        {
-            writer.add_change(&Change {
-                slot,
-                key: key.bytes,
-                before: state,
-                after: state,
-                entry: Some(handle),
-                edit: Edit::Whole,
-                cause: Cause::Write,
-            });
-        }
-    }
-
     /// See [`LogWriter::add_access`].
     #[inline(never)]
     pub(crate) fn log_first_access(&mut self, handle: Handle) {

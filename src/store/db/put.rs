@@ -10,8 +10,7 @@ use super::{Db, ExpiryUpdate, Found, NewString};
 use crate::attributes::AttributesBuf;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::expiry::hash_fields::next_field_expiry_ms;
-use crate::flash::cold::ColdValue;
-use crate::flash::stub::STUB_BYTES;
+use crate::flash::stub::{ColdValue, STUB_BYTES};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
 use crate::memory::object::Object;
@@ -33,7 +32,7 @@ pub(super) enum Write {
     },
     /// Only the expiration is new.
     Expiry,
-    /// The same string is compressed, expanded, spilled or installed. That is no change for any observer.
+    /// The same string is compressed, expanded, spilled or promoted. That is no change for any observer.
     Form,
 }
 
@@ -69,7 +68,7 @@ pub enum NewValue<'a> {
     String(Cow<'a, [u8]>),
     /// A value of any type, which the store takes over unless it fits into the entry.
     Decoded(Value),
-    /// A spilled string of a snapshot or of a primary.
+    /// A string that the flash tier has kept over a restart.
     Cold(Box<ColdValue>),
 }
 

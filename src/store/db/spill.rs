@@ -1,21 +1,15 @@
-//! Moves strings to the [flash tier](crate::flash) and back. Both change only the form of an entry, so only
-//! replicas see them.
+//! Moves strings to the [flash tier](crate::flash) and back. Both change only the form of an entry, so no observer sees them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Waker;
 
 use super::put::Write;
 use super::{Db, Found, StoredString};
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
-use crate::flash::cold::{Cold, ColdRecord, ColdValue};
 use crate::flash::reads::ColdReads;
-use crate::flash::stub::{Fingerprint, Place};
+use crate::flash::stub::{Cold, ColdValue, CompressedHead, Stub};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, Handle};
-use crate::memory::object::Object;
-use crate::table::Belongings;
-use crate::value::Value;
 use larder_flash::{ReadError, Worth};
 
 impl Db {
@@ -33,21 +27,6 @@ impl Db {
         self.eviction.protects(&self.table, handle)
     }
 
-    /// Whether this node may evict an entry or change its form now. A replica may not, and nor may a node that is handing the
-    /// slot over: the copies would differ.
-    pub(crate) fn may_change(&self, handle: Handle) -> bool {
-        if !self.observers.is_active() {
-            return true;
-        }
-        let slot = self.table.slot(handle);
-        !self.observers.is_replica_slot(slot) && !self.observers.is_paused(slot)
-    }
-
-    /// Whether this node has a key only as a replica.
-    pub fn is_replica_key(&self, key: &Key<'_>) -> bool {
-        self.observers.is_replica_slot(key.hashed.slot)
-    }
-
     /// As [`Db::is_protected`], for a key. It is false if the key does not exist.
     pub fn protects(&self, key: &Key<'_>) -> bool {
         self.table.peek(key).is_some_and(|handle| self.is_protected(handle))
@@ -58,26 +37,11 @@ impl Db {
     #[inline(never)]
     pub(crate) fn spill(&mut self, handle: Handle, queue: Queue) -> bool {
         let Some(value) = self.append_record(handle, queue) else { return false };
-        if let Some(mut writer) = self.log_writer() {
-            writer.add_listed_string(handle);
-        }
         let spilled = self.convert(handle, |db, key, found, metadata| {
-            db.put_stub(key, found, &value, metadata, Write::Form)?;
-            db.notify_replicas(key);
-            Ok(())
+            db.put_stub(key, found, &value, metadata, Write::Form)
         });
         self.removals.spilled += u64::from(spilled.is_ok());
         spilled.is_ok()
-    }
-
-    /// Gives a stub another record. No observer sees that. If the arena is full, the stub stays as it is.
-    pub(crate) fn replace_record(&mut self, handle: Handle, value: &ColdValue) {
-        let is_stale = entry::is_marked_stale(self.table.arena.cell(handle));
-        let _ = self.convert(handle, |db, key, found, metadata| {
-            db.put_stub(key, found, value, metadata, Write::Form)?;
-            db.restore_stale_mark(key, is_stale, metadata);
-            Ok(())
-        });
     }
 
     fn append_record(&self, handle: Handle, queue: Queue) -> Option<ColdValue> {
@@ -88,27 +52,33 @@ impl Db {
         if entry::is_raw(cell) || entry::is_marked_stale(cell) || table.key(handle).len() > INLINE_KEY_MAX {
             return None;
         }
-        let stored = table.string(handle)?;
-        let (record, dictionary) = table.record_of(stored)?;
+        let (record, compressed) = match table.string(handle)? {
+            StoredString::Inline(bytes) => (bytes, None),
+            StoredString::Shared(bytes) => (&bytes[..], None),
+            StoredString::Compressed(compressed) => {
+                let dictionary = compressed.share().dictionary;
+                (
+                    compressed.content(),
+                    Some(CompressedHead { plain_bytes: compressed.plain_bytes() as u32, dictionary }),
+                )
+            }
+            StoredString::Cold(_) => return None,
+        };
         if !tier.wants(record.len(), table.expires_at_ms(handle)) {
             return None;
         }
         let is_read = queue == Queue::Main || entry::frequency(cell) > 0;
         let location = tier.flash.append(record, if is_read { Worth::Read } else { Worth::Unread })?;
-        let string = match stored {
-            StoredString::Compressed(_) => Fingerprint::of(&stored.plain()?),
-            _ => Fingerprint { length: location.length, hash: location.hash },
-        };
-        let record = ColdRecord::Disk(Arc::clone(tier), location);
-        Some(ColdValue { string, dictionary: dictionary.cloned(), record })
+        let dictionary = compressed
+            .and_then(|compressed| table.compressed_values.dictionary(compressed.dictionary))
+            .cloned();
+        Some(ColdValue { stub: Stub { location, compressed }, dictionary, tier: Arc::clone(tier) })
     }
 
     /// For tests of the tier: spills the key's string at once, if the tier is set to that and the key may be evicted.
     pub fn spill_for_test(&mut self, key: &Key<'_>) {
         if self.table.stubs.tier.as_ref().is_some_and(|tier| tier.spills_all)
-            && let Some(handle) = self.table.peek(key)
-            && !self.is_protected(handle)
-            && self.may_change(handle)
+            && let Some(handle) = self.table.peek(key).filter(|&handle| !self.is_protected(handle))
         {
             self.spill(handle, Queue::Main);
         }
@@ -123,38 +93,15 @@ impl Db {
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let mut object = None;
-        let place = match &value.record {
-            ColdRecord::Disk(_, location) => Place::Disk(*location),
-            ColdRecord::Memory(record) => {
-                let value = Value::Str(record.clone());
-                self.has_changed = true;
-                Place::Memory(*object.insert(self.table.objects.insert(Object {
-                    key: None,
-                    value,
-                    spare_bytes: 0,
-                })))
-            }
-            ColdRecord::Lost => Place::Lost,
-        };
-        let stub = value.stub(place);
-        let payload = stub.encode();
-        let content = EntryContent {
-            kind: EntryKind::Compressed,
-            key: key.bytes,
-            payload: payload.as_bytes(),
-            metadata,
-        };
+        let payload = value.stub.encode();
+        let content =
+            EntryContent { kind: EntryKind::Compressed, key: key.bytes, payload: &payload, metadata };
         // The observers of the write may read the value, so it counts before.
-        let share = stub.share(key.bytes.len(), key.hashed.slot);
-        let is_replica = self.is_replica_key(key);
-        self.table.stubs.add(share, value.dictionary.as_ref(), is_replica);
+        let share = self.table.stubs.add(value, key.bytes.len());
         let result = self.replace_value(key, found, &content, write);
         match result {
             Ok(()) => self.requeue(key),
-            Err(ArenaFull) => {
-                drop(self.table.release(Belongings { object, compressed: None, stub: Some(share) }))
-            }
+            Err(ArenaFull) => self.table.stubs.remove(share),
         }
         result
     }
@@ -173,18 +120,15 @@ impl Db {
     ///
     /// # Errors
     /// The disk does not answer, and the key may not be evicted. It keeps its stub.
-    pub fn install(&mut self, key: &Key<'_>, now_ms: u64, reads: &mut ColdReads) -> Result<(), ReadError> {
+    pub fn promote(&mut self, key: &Key<'_>, now_ms: u64, reads: &mut ColdReads) -> Result<(), ReadError> {
         let Some(value) = self.cold(key, now_ms).map(Cold::detach) else { return Ok(()) };
         let Some(handle) = self.table.peek(key) else { return Ok(()) };
-        let started = value.location().and_then(|location| reads.wait(location));
-        let record = started.unwrap_or_else(|| value.start_read(Waker::noop()).wait());
-        if let ColdRecord::Disk(tier, _) = &value.record {
-            tier.hits.fetch_add(u64::from(record.is_ok()), Ordering::Relaxed);
-        }
+        let record = reads.wait(value.stub.location).unwrap_or_else(|| value.start_read().wait());
+        value.tier.hits.fetch_add(u64::from(record.is_ok()), Ordering::Relaxed);
         self.end_read(handle, &value, record)
     }
 
-    /// As [`Db::install`], with the result of the read of an entry's `value`.
+    /// As [`Db::promote`], with the result of the read of an entry's `value`.
     pub(crate) fn end_read(
         &mut self,
         handle: Handle,
@@ -200,9 +144,8 @@ impl Db {
             Err(ReadError::TimedOut) if self.is_protected(handle) => return Err(ReadError::TimedOut),
             Err(error) => {
                 // The ring overwrites its oldest records in its ordinary work.
-                if let Some(tier) = self.table.stubs.tier.as_ref().filter(|_| error != ReadError::Dropped) {
-                    tier.unreadable_values.fetch_add(1, Ordering::Relaxed);
-                }
+                let is_fault = error != ReadError::Dropped;
+                value.tier.unreadable_values.fetch_add(u64::from(is_fault), Ordering::Relaxed);
                 self.evict_unreadable(handle);
             }
         }
@@ -219,15 +162,10 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let is_stale = entry::is_marked_stale(self.table.arena.cell(handle));
         self.put_string(key, Some(self.found(handle)), plain, metadata, Write::Form)?;
-        self.restore_stale_mark(key, is_stale, metadata);
-        self.notify_replicas(key);
-        Ok(())
-    }
-
-    /// Marks an entry again that `was_stale` before a change of its form. Otherwise the observers would see the end of its TTL twice.
-    fn restore_stale_mark(&mut self, key: &Key<'_>, was_stale: bool, metadata: Metadata<'_>) {
-        if was_stale && let Some(handle) = self.table.peek(key) {
-            self.set_stale_mark(handle, metadata.expires_at_ms);
+        // The write has removed the mark. Without it, the observers would see the end of the TTL again.
+        if is_stale && let Some(new) = self.table.peek(key) {
+            self.set_stale_mark(new, metadata.expires_at_ms);
         }
+        Ok(())
     }
 }

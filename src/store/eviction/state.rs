@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 use super::policy::Policy;
 use super::s3fifo::S3Fifo;
 use crate::entry::{self, Queue};
-use crate::flash::stub::{Place, is_stub};
+use crate::flash::stub::is_stub;
 use crate::index::KeyHash;
 use crate::memory::arena::Handle;
 use crate::observe::registry::ObserverRegistry;
@@ -144,10 +144,8 @@ impl EvictionState {
     ) -> bool {
         let queue = entry::queue(table.arena.cell(handle));
         // Each stub passes here after a change of its TTL or of the rules, and when it moves behind a scan.
-        if is_stub(table.arena.cell(handle)) {
-            table.stubs.has_protected |= self.protects(table, handle);
-            let is_lost = table.cold(handle).is_some_and(|cold| cold.stub().place == Place::Lost);
-            table.stubs.needs_scan |= is_lost && !observers.is_replica_entry(table, handle);
+        if is_stub(table.arena.cell(handle)) && self.protects(table, handle) {
+            table.stubs.has_protected = true;
         }
         let wanted = match queue {
             // This comes first, because pinned entries count towards their share also in a replica slot.

@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering;
 
 use tracing::error;
 
-use super::scan::{Conditions, StubScanner};
+use super::scan::StubScanner;
 use super::tier::{ShardReport, Tier, TierStats};
-use crate::db::Db;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
@@ -16,19 +15,11 @@ use larder_flash::{Fault, Flash, OpenError, Options};
 
 /// Stubs may take this part of the limit. Beyond it the oldest go, so that values in use still have memory.
 const STUB_SHARE: u64 = 2;
-/// The node's own slots count as at least this part of all that it has.
-const OWN_SLOTS_SHARE_MIN: usize = 3;
-/// Recalls go on until the memory exceeds the limit by this part of it. Eviction makes room for them.
-const RECALL_EXCESS_SHARE: i64 = 64;
-/// A node with copies leaves this part of the limit free within the share of pinned keys, for the recalls of its primaries.
-const PINNED_MARGIN_SHARE: u64 = 16;
+/// Promotions go on until the memory exceeds the limit by this part of it. Eviction makes room for them.
+const PROMOTION_EXCESS_SHARE: i64 = 64;
 /// One eviction in the background frees at most this part of the write buffers' size.
 const STEP_SHARE: u64 = 4;
-/// Beyond the tolerated excess, this part of the limit may wait for the disk, but at most these bytes.
-const PACED_SHARE: u64 = 16;
-const PACED_BYTES_MAX: u64 = 2 << 20;
-/// The values that are read ahead of one request take at most this part of the limit, within the next two bounds. The upper
-/// one is half of the largest atomic batch of replication, which gets them all.
+/// The values that are read ahead of one request take at most this part of the limit, within the next two bounds.
 const READ_SHARE: u64 = 16;
 const READ_BYTES_MIN: u64 = 1 << 20;
 const READ_BYTES_MAX: u64 = 32 << 20;
@@ -42,8 +33,7 @@ impl Keyspace {
     pub fn open_flash(&self, options: Options, spills_all: bool) -> Result<(), OpenError> {
         let now_ms = options.clock.wall_ms();
         let flash = Flash::open(options)?;
-        let tier = self.flash.get_or_init(|| Arc::new(Tier::new(flash, spills_all, now_ms)));
-        self.expect_stubs();
+        let tier = self.flash.get_or_init(|| Arc::new(Tier::new(flash, spills_all, self.shards(), now_ms)));
         self.add_used_bytes(tier.flash.memory_bytes().cast_signed());
         for number in 0..self.shards() {
             let shard: &mut Shard = &mut self.lock(number);
@@ -63,13 +53,6 @@ impl Keyspace {
     /// Whether commands must call `Db::spill_for_test`.
     pub fn spills_all(&self) -> bool {
         self.flash.get().is_some_and(|tier| tier.spills_all)
-    }
-
-    /// Sets whether the other nodes of the cluster can read the record of a spill. Until they can, values are evicted.
-    pub fn allow_spills(&self, is_allowed: bool) {
-        if let Some(tier) = self.flash.get() {
-            tier.may_spill.store(is_allowed, Ordering::Relaxed);
-        }
     }
 
     /// Begins to spill into an empty ring, unless a checkpoint has been loaded.
@@ -101,56 +84,6 @@ impl Keyspace {
         }
     }
 
-    /// The length of the records on the disk, as of the last maintenance.
-    pub fn flash_used_bytes(&self) -> u64 {
-        self.stub_summary().stubs.record_bytes
-    }
-
-    /// The bytes that the tier can take before it evicts a key. The space of deleted values behind the oldest one is not free.
-    pub fn flash_free_bytes(&self) -> u64 {
-        let Some(tier) = self.flash.get() else { return 0 };
-        let all = self.stub_summary();
-        let in_file = tier.flash.free_bytes(all.oldest);
-        if self.limit_bytes() == 0 || all.stubs.record_bytes == 0 {
-            return in_file;
-        }
-        // With short values, the stubs reach their share of the memory before the file is full.
-        let for_stubs = (self.limit_bytes() / STUB_SHARE).saturating_sub(all.projected_bytes);
-        in_file.min(for_stubs.saturating_mul(all.stubs.record_bytes / all.stubs.memory_bytes))
-    }
-
-    /// Whether spills can make room for keys that take `bytes` of memory and resemble this node's, without an eviction.
-    pub(crate) fn can_spill_for(&self, bytes: u64) -> bool {
-        let used_bytes = self.flash_used_bytes();
-        // The new keys have their own part on the disk, too.
-        let wanted_bytes = bytes.saturating_mul(1 + used_bytes.div_ceil(self.counted_bytes().max(1)));
-        used_bytes > 0 && self.flash_free_bytes() >= wanted_bytes
-    }
-
-    /// The stubs of all shards as of their last maintenance, and the lowest of their positions.
-    fn stub_summary(&self) -> ShardReport {
-        let mut summary = ShardReport { floor: u64::MAX, oldest: u64::MAX, ..ShardReport::default() };
-        for report in self.stub_reports.lock().iter() {
-            summary.add(*report);
-        }
-        summary
-    }
-
-    /// The number of copies whose records are lost, as of the last maintenance. A node without a tier has them, too.
-    pub fn lost_copies(&self) -> u64 {
-        self.stub_summary().stubs.lost_values
-    }
-
-    /// Whether half of the write buffers or more wait for a disk that works.
-    pub fn is_flash_busy(&self) -> bool {
-        self.flash.get().is_some_and(|tier| tier.flash.lacks_buffers(tier.flash.memory_bytes() as usize / 2))
-    }
-
-    /// Whether a read takes so long that its client should not keep others waiting.
-    pub fn is_flash_slow(&self) -> bool {
-        self.flash.get().is_some_and(|tier| tier.flash.has_slow_read())
-    }
-
     /// Counts reads for which a thread waits with the lock of a shard.
     pub fn count_blocking_reads(&self, reads: u64) {
         if let Some(tier) = self.flash.get() {
@@ -160,7 +93,7 @@ impl Keyspace {
 
     /// The statistics of the tier; `None` without one. It takes no shard's lock.
     pub fn flash_stats(&self) -> Option<TierStats> {
-        self.flash.get().map(|tier| tier.stats(self.stub_summary().stubs))
+        self.flash.get().map(|tier| tier.stats())
     }
 
     /// Changes the bytes that the tier may write in a day.
@@ -187,30 +120,9 @@ impl Keyspace {
     }
 
     /// Whether values that may not be evicted can return from the disk to memory.
-    pub fn has_room_to_recall(&self) -> bool {
-        let can_make_room = self.excess_bytes() < self.limit_bytes().cast_signed() / RECALL_EXCESS_SHARE;
-        if !self.has_copies() {
-            return can_make_room && !self.exceeds_pinned_share(0);
-        }
-        // The replicas get each value, too, while they recall their own. One that has no room would lose its whole copy.
-        (self.has_room_for_records() || can_make_room && self.evicts_any_key())
-            && !self.exceeds_pinned_share((self.limit_bytes() / PINNED_MARGIN_SHARE) as usize)
-    }
-
-    /// The part of an excess that a write evicts now; 0 or less for none.
-    #[inline]
-    pub(crate) fn pace_eviction(&self, excess_bytes: i64) -> i64 {
-        if self.has_flash() && self.has_copies() { self.pace_spills(excess_bytes) } else { excess_bytes }
-    }
-
-    /// The memory that a node with copies may use falls in a step after each rebalance. Spilled at once, that would overflow
-    /// the write buffers. So such an excess may stay while the disk is busy.
-    #[cold]
-    fn pace_spills(&self, excess_bytes: i64) -> i64 {
-        let paced_bytes =
-            (self.limit_bytes() / PACED_SHARE).min(PACED_BYTES_MAX).cast_signed() + self.excess_max();
-        let step_bytes = if self.is_flash_busy() { 0 } else { self.flash_buffer_bytes() / STEP_SHARE };
-        excess_bytes.min(step_bytes.cast_signed()).max(excess_bytes.saturating_sub(paced_bytes))
+    pub fn has_room_to_promote(&self) -> bool {
+        self.excess_bytes() < self.limit_bytes().cast_signed() / PROMOTION_EXCESS_SHARE
+            && !self.exceeds_pinned_share(0)
     }
 
     /// The eviction of a shard's maintenance, at the pace of the disk, so that a large excess does not overflow the write
@@ -230,35 +142,24 @@ impl Keyspace {
     /// The part of a shard's maintenance: runs a slice of the scan if `may_remove`, publishes the shard's stubs, and raises
     /// the floor if all stubs exceed their share. Returns whether work remains.
     pub(crate) fn flash_slice(&self, shard: &mut ShardGuard<'_>, now_ms: u64, may_remove: bool) -> bool {
-        if !self.may_have_stubs() {
-            return false;
-        }
-        let tier = self.flash.get();
-        let floor = tier.map_or(0, |tier| tier.flash.floor());
-        let head = tier.map_or(0, |tier| tier.flash.head());
-        let conditions = Conditions {
-            floor,
-            head,
-            has_room_to_recall: self.has_room_to_recall(),
-            is_memory_short: self.is_memory_short(),
-        };
-        // A node that restarts does not know yet which of its keys are copies.
-        let may_remove = may_remove && !self.is_restoring();
-        let mut has_work = false;
-        let mut report = ShardReport { floor, oldest: head, ..ShardReport::default() };
-        for db in shard.dbs_mut() {
-            has_work |= may_remove && StubScanner::new(db).slice(conditions);
-            report.add(report_of(db));
-        }
-        self.stub_reports.lock()[shard.number()] = report;
-        let Some(tier) = tier else { return has_work };
+        let Some(tier) = self.flash.get() else { return false };
         tier.now_ms.store(now_ms, Ordering::Relaxed);
+        let floor = tier.flash.floor();
         let limit_bytes = self.limit_bytes();
+        let has_room = self.has_room_to_promote();
+        let mut has_work = false;
+        let mut report = ShardReport { floor, ..ShardReport::default() };
+        for db in shard.dbs_mut() {
+            has_work |= may_remove && StubScanner::new(db).slice(floor, has_room);
+            report.stubs.add(db.table.stubs.totals);
+            report.floor = report.floor.min(db.table.stubs.scanned_floor);
+        }
+        tier.reports.lock()[shard.number()] = report;
         if has_work || !may_remove || limit_bytes == 0 || !self.evicts() {
             return has_work;
         }
-        let all = self.stub_summary();
-        let is_crowded = all.projected_bytes > limit_bytes / STUB_SHARE && floor < head;
+        let all = tier.summary();
+        let is_crowded = all.stubs.memory_bytes > limit_bytes / STUB_SHARE && floor < tier.flash.head();
         // The totals show the effect of the last step only when all shards have followed it.
         if is_crowded && all.floor >= tier.flash.floor() {
             tier.flash.raise_floor();
@@ -275,7 +176,7 @@ impl Keyspace {
         bytes: usize,
         lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> bool {
-        if !self.may_have_stubs() {
+        if !self.has_flash() {
             return false;
         }
         // The search may have filled a main queue after it had found that empty. One value frees as much as many stubs.
@@ -283,42 +184,18 @@ impl Keyspace {
         if (0..self.shards()).filter_map(lock).any(has_queued) {
             return true;
         }
-        // Copies fill the memory then, and their primaries will spill them. That frees far more, and costs no key.
-        if self.has_copies() && self.evicts_any_key() {
-            return false;
-        }
         for number in (own..self.shards()).chain(0..own) {
             let Some(mut guard) = lock(number).filter(|_| !self.is_reserved(number)) else { continue };
             // The caller reads the totals next.
             guard.exact = true;
-            if guard.evict_stubs(bytes) {
-                return true;
+            let shard: &mut Shard = &mut guard;
+            shard.touched_dbs = u16::MAX;
+            for db in shard.dbs.iter_mut().flatten() {
+                if StubScanner::new(db).evict_at_random(bytes, &mut shard.rng) > 0 {
+                    return true;
+                }
             }
         }
         false
-    }
-}
-
-impl Shard {
-    /// Evicts random stubs of one database, until they have freed `bytes`. Returns whether it has found any.
-    pub(crate) fn evict_stubs(&mut self, bytes: usize) -> bool {
-        self.touched_dbs = u16::MAX;
-        self.dbs.iter_mut().flatten().any(|db| StubScanner::new(db).evict_at_random(bytes, &mut self.rng) > 0)
-    }
-}
-
-/// The totals of the stubs of one database, as its shard publishes them.
-fn report_of(db: &Db) -> ShardReport {
-    let stubs = &db.table.stubs;
-    let own_bytes = stubs.totals.memory_bytes / stubs.totals.values.max(1) * stubs.own_values();
-    // A node can evict only its own stubs. So it limits their number in a slot, and its primaries do the same for theirs.
-    let replica_slots = db.observers.replica_slots();
-    let slots = db.table.index.occupied_slots().max(replica_slots);
-    let own_slots = (slots - replica_slots).max(slots.div_ceil(OWN_SLOTS_SHARE_MIN)).max(1);
-    ShardReport {
-        stubs: stubs.totals,
-        projected_bytes: own_bytes * slots as u64 / own_slots as u64,
-        floor: stubs.scanned_floor,
-        oldest: stubs.oldest,
     }
 }

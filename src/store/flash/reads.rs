@@ -7,14 +7,20 @@ use std::task::Waker;
 
 use ahash::RandomState;
 
-use super::cold::{Cold, RecordRead};
-use super::stub::Place;
-use larder_flash::{Location, ReadError};
+use super::stub::Cold;
+use larder_flash::{Location, PendingRead, ReadError};
+
+#[derive(Debug)]
+enum Read {
+    Started(PendingRead),
+    /// The result stays, because equal values may share a record.
+    Ended(Result<Vec<u8>, ReadError>),
+}
 
 /// The reads of one client. Dropping them cancels those that have not ended.
 #[derive(Debug, Default)]
 pub struct ColdReads {
-    reads: HashMap<Location, RecordRead, RandomState>,
+    reads: HashMap<Location, Read, RandomState>,
     bytes: usize,
 }
 
@@ -22,12 +28,16 @@ impl ColdReads {
     /// Starts to read a string, unless that has happened already. Returns whether the read has ended. Otherwise the waker
     /// that started it is called at its end. A timeout calls no waker, so the caller must also ask from time to time.
     pub fn start(&mut self, cold: Cold<'_>, waker: &Waker) -> bool {
-        let Place::Disk(location) = cold.stub().place else { return true };
+        let Some(tier) = &cold.stubs.tier else { return true };
+        let location = cold.stub().location;
         let read = self.reads.entry(location).or_insert_with(|| {
             self.bytes += location.length as usize;
-            cold.detach().start_read(waker)
+            Read::Started(tier.flash.start_read(location, waker.clone()))
         });
-        read.is_done()
+        match read {
+            Read::Started(read) => read.is_done(),
+            Read::Ended(_) => true,
+        }
     }
 
     /// The length of all records.
@@ -37,9 +47,11 @@ impl ColdReads {
 
     /// Waits for a record; `None` if its read was not started.
     pub(crate) fn wait(&mut self, location: Location) -> Option<Result<Vec<u8>, ReadError>> {
-        let result = self.reads.remove(&location)?.wait();
-        // The result stays, because equal values may share a record.
-        self.reads.insert(location, RecordRead::Ended(result.clone()));
+        let result = match self.reads.remove(&location)? {
+            Read::Started(read) => read.wait(),
+            Read::Ended(result) => result,
+        };
+        self.reads.insert(location, Read::Ended(result.clone()));
         Some(result)
     }
 }

@@ -5,16 +5,14 @@
 //! read still verifies its hash.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use super::cold::{ColdRecord, ColdValue};
-use super::stub::{Place, Stub};
+use super::stub::{ColdValue, CompressedHead, Stub, as_stub};
 use crate::compression::codec::Dictionary;
 use crate::compression::snapshot::RestoredDictionary;
 use crate::compression::values::DICTIONARIES_MAX;
 use crate::entry::INLINE_KEY_MAX;
 use crate::keyspace::Keyspace;
-use larder_flash::{Location, Rebase};
+use larder_flash::Rebase;
 
 /// The auxiliary field with the checkpoint.
 const CHECKPOINT_FIELD: &str = "larder-flash";
@@ -62,7 +60,6 @@ impl StubLoader {
         let Some(tier) = keyspace.flash.get() else { return };
         if name == CHECKPOINT_FIELD.as_bytes() {
             self.rebase = tier.flash.start(str::from_utf8(value).ok());
-            tier.is_resumed.store(self.rebase.is_some(), Ordering::Relaxed);
         }
     }
 
@@ -73,42 +70,25 @@ impl StubLoader {
         }
     }
 
-    /// The value for which a key of the snapshot has this stub; `None` if the stub is invalid.
-    pub fn value(&self, keyspace: &Keyspace, key: &[u8], payload: &[u8]) -> Option<LoadedStub> {
-        let stub = Stub::decode(payload).filter(|_| key.len() <= INLINE_KEY_MAX)?;
-        let found = match stub.place {
-            Place::Disk(location) => self.on_disk(keyspace, stub, location),
-            Place::Memory(_) => return None,
-            Place::Lost => Ok(ColdValue::lost(stub.string)),
-        };
-        Some(LoadedStub {
-            loss: found.as_ref().err().copied(),
-            value: found.unwrap_or(ColdValue::lost(stub.string)),
-        })
-    }
-
-    fn on_disk(&self, keyspace: &Keyspace, stub: Stub, saved: Location) -> Result<ColdValue, &'static str> {
+    /// The value for which a key of the snapshot has this stub.
+    ///
+    /// # Errors
+    /// The reason why this process cannot read the record, as the log names such keys.
+    pub fn value(&self, keyspace: &Keyspace, key: &[u8], payload: &[u8]) -> Result<ColdValue, &'static str> {
         let tier = keyspace.flash.get().ok_or("on a flash tier, but flash-size is not set")?;
+        let stub = as_stub(payload).filter(|_| key.len() <= INLINE_KEY_MAX).map(Stub::decode);
+        let stub = stub.ok_or("invalid value")?;
         let rebase = self.rebase.ok_or("on a flash file that is missing or was written since")?;
-        let location = rebase.apply(saved).filter(|location| location.position >= tier.flash.floor());
+        let location = rebase.apply(stub.location).filter(|location| location.position >= tier.flash.floor());
         let location = location.ok_or("no room within the flash file")?;
-        let mut dictionary = None;
-        if let Some(number) = stub.dictionary {
-            let restored = self.dictionaries[usize::from(number)].clone();
-            dictionary = Some(restored.ok_or("on the flash tier without their dictionary")?);
+        let mut value =
+            ColdValue { stub: Stub { location, compressed: None }, dictionary: None, tier: Arc::clone(tier) };
+        if let Some(compressed) = stub.compressed {
+            let dictionary = self.dictionaries[usize::from(compressed.dictionary)].clone();
+            let dictionary = dictionary.ok_or("on the flash tier without their dictionary")?;
+            value.stub.compressed = Some(CompressedHead { dictionary: dictionary.number, ..compressed });
+            value.dictionary = Some(dictionary);
         }
-        Ok(ColdValue {
-            string: stub.string,
-            dictionary,
-            record: ColdRecord::Disk(Arc::clone(tier), location),
-        })
+        Ok(value)
     }
-}
-
-/// The value of a stub in a snapshot.
-#[derive(Debug)]
-pub struct LoadedStub {
-    pub value: ColdValue,
-    /// The reason why this process cannot read a record that the last one had, as the log names such keys. The value is lost then.
-    pub loss: Option<&'static str>,
 }

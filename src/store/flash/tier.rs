@@ -1,7 +1,7 @@
 //! The state of the flash tier that all shards share, and its statistics.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::lock::Mutex;
 use larder_flash::{Flash, FlashStats, RECORD_BYTES_MAX};
@@ -15,33 +15,21 @@ const TTL_MS_MIN: u64 = 60_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StubTotals {
     pub values: u64,
-    /// The copies among them whose records are in memory, and those whose records are lost.
-    pub kept_values: u64,
-    pub lost_values: u64,
-    /// The length of the records on the disk.
+    /// The length of their records.
     pub record_bytes: u64,
     /// An estimate of the memory of their entries.
     pub memory_bytes: u64,
 }
 
 impl StubTotals {
-    /// The values whose records are on the disk.
-    pub fn disk_values(&self) -> u64 {
-        self.values - self.kept_values - self.lost_values
-    }
-
     pub(crate) fn add(&mut self, other: Self) {
         self.values += other.values;
-        self.kept_values += other.kept_values;
-        self.lost_values += other.lost_values;
         self.record_bytes += other.record_bytes;
         self.memory_bytes += other.memory_bytes;
     }
 
     pub(crate) fn subtract(&mut self, other: Self) {
         self.values -= other.values;
-        self.kept_values -= other.kept_values;
-        self.lost_values -= other.lost_values;
         self.record_bytes -= other.record_bytes;
         self.memory_bytes -= other.memory_bytes;
     }
@@ -65,23 +53,10 @@ pub struct TierStats {
 
 /// The state that a shard has published in its last maintenance.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ShardReport {
+pub(super) struct ShardReport {
     pub(super) stubs: StubTotals,
-    /// The memory of all stubs if the replica slots had as many as the node's own.
-    pub(super) projected_bytes: u64,
     /// The shard has evicted its stubs below this position.
     pub(super) floor: u64,
-    /// It has hardly any record below this position.
-    pub(super) oldest: u64,
-}
-
-impl ShardReport {
-    pub(super) fn add(&mut self, other: Self) {
-        self.stubs.add(other.stubs);
-        self.projected_bytes += other.projected_bytes;
-        self.floor = self.floor.min(other.floor);
-        self.oldest = self.oldest.min(other.oldest);
-    }
 }
 
 /// The flash tier of a keyspace.
@@ -90,12 +65,10 @@ pub(crate) struct Tier {
     pub(crate) flash: Flash,
     /// For tests: commands spill each string that may be evicted, whatever its length and its TTL.
     pub(crate) spills_all: bool,
-    /// Whether the other nodes of the cluster, if there is one, can read the record of a spill.
-    pub(super) may_spill: AtomicBool,
     /// Unix time of the last maintenance.
     pub(super) now_ms: AtomicU64,
-    /// Whether the records of the last shutdown are still in the file.
-    pub(super) is_resumed: AtomicBool,
+    /// One for each shard. This lock comes after those of the shards.
+    pub(super) reports: Mutex<Vec<ShardReport>>,
     /// Present after the tier was closed: its checkpoint, unless that has failed.
     pub(super) checkpoint: OnceLock<Option<String>>,
     /// Held by a thread while it loads keys of a snapshot. This lock comes before those of the shards.
@@ -106,13 +79,12 @@ pub(crate) struct Tier {
 }
 
 impl Tier {
-    pub(super) fn new(flash: Flash, spills_all: bool, now_ms: u64) -> Self {
+    pub(super) fn new(flash: Flash, spills_all: bool, shards: usize, now_ms: u64) -> Self {
         Self {
             flash,
             spills_all,
-            may_spill: AtomicBool::new(true),
             now_ms: AtomicU64::new(now_ms),
-            is_resumed: AtomicBool::new(false),
+            reports: Mutex::new(vec![ShardReport::default(); shards]),
             checkpoint: OnceLock::new(),
             load_turn: Mutex::default(),
             hits: AtomicU64::new(0),
@@ -126,14 +98,23 @@ impl Tier {
         let is_lasting =
             expires_at_ms.is_none_or(|ms| ms >= self.now_ms.load(Ordering::Relaxed) + TTL_MS_MIN);
         record_bytes <= RECORD_BYTES_MAX
-            && self.may_spill.load(Ordering::Relaxed)
             && (self.spills_all || record_bytes >= SPILLED_BYTES_MIN && is_lasting)
     }
 
-    pub(super) fn stats(&self, stubs: StubTotals) -> TierStats {
+    /// The stubs of all shards, and the lowest floor that they have all reached.
+    pub(super) fn summary(&self) -> ShardReport {
+        let mut summary = ShardReport { stubs: StubTotals::default(), floor: u64::MAX };
+        for report in self.reports.lock().iter() {
+            summary.stubs.add(report.stubs);
+            summary.floor = summary.floor.min(report.floor);
+        }
+        summary
+    }
+
+    pub(super) fn stats(&self) -> TierStats {
         TierStats {
             disk: self.flash.stats(),
-            stubs,
+            stubs: self.summary().stubs,
             buffer_bytes: self.flash.memory_bytes(),
             hits: self.hits.load(Ordering::Relaxed),
             blocking_reads: self.blocking_reads.load(Ordering::Relaxed),

@@ -34,7 +34,7 @@ use crate::eviction::policy::Policy;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
-use crate::flash::tier::{ShardReport, Tier};
+use crate::flash::tier::Tier;
 use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::memory::role_state::Roles;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
@@ -128,9 +128,6 @@ pub struct Keyspace {
     pub(super) pinned: PinnedTotal,
     pub(super) compression: Compression,
     pub(super) flash: OnceLock<Arc<Tier>>,
-    pub(super) may_have_stubs: AtomicBool,
-    /// One for each shard. This lock comes after those of the shards.
-    pub(super) stub_reports: Mutex<Vec<ShardReport>>,
     /// The simulations of other limits, to which commands report their sampled keys.
     pub curve: Curve,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
@@ -197,8 +194,6 @@ impl Keyspace {
             pinned: PinnedTotal::default(),
             compression: Compression::default(),
             flash: OnceLock::new(),
-            may_have_stubs: AtomicBool::new(false),
-            stub_reports: Mutex::new(vec![ShardReport::default(); shard_map.shards()]),
             curve: Curve::default(),
             active_expire: AtomicBool::new(true),
             keeps_expired: AtomicBool::new(false),
@@ -513,7 +508,7 @@ impl Keyspace {
         let mut slices = slices_for(wanted_bytes);
         while slices > 0 {
             slices -= 1;
-            let bytes = self.pace_eviction(excess_bytes());
+            let bytes = excess_bytes();
             if bytes <= 0 {
                 break;
             }

@@ -145,7 +145,7 @@ impl Keyspace {
             }
             let mut slice = EvictionSlice::default();
             guard.evict_bytes(bytes.cast_signed(), &mut slice);
-            if slice.evicted == 0 && !slice.is_exhausted() && !guard.evict_stubs(bytes as usize) {
+            if slice.evicted == 0 && !slice.is_exhausted() {
                 return Err(OutOfMemory);
             }
         }

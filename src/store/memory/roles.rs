@@ -9,7 +9,7 @@
 //!   to free memory ([`Keyspace::pressure_bytes`]).
 //!
 //! Thus a node with many writes displaces its own keys, and not those of its neighbours. Only hash slots are compared,
-//! because a database is no sample of the keys. Spilled strings do not count, because a spill frees memory as an eviction does.
+//! because a database is no sample of the keys.
 //!
 //! Changes from a primary may always use that excess, because the removals that make room for them may be on their
 //! way. If a node must evict beyond it and finds no key of its own, the change fails.
@@ -79,13 +79,8 @@ impl Keyspace {
             match shard.existing_db(MIGRATION_DB).filter(|db| db.observers.has_replica_slots()) {
                 Some(db) if number < self.shard_map().hash_shards() => {
                     let replica_slots = db.observers.replica_slots();
-                    let stubs = &db.table.stubs;
-                    copies.add(
-                        db.observers.hidden_counts().0.saturating_sub(stubs.replica_values as usize),
-                        replica_slots,
-                    );
-                    let own_slots = db.table.index.occupied_slots().saturating_sub(replica_slots);
-                    own.add(db.entries().saturating_sub(stubs.own_values() as usize), own_slots);
+                    copies.add(db.observers.hidden_counts().0, replica_slots);
+                    own.add(db.entries(), db.table.index.occupied_slots().saturating_sub(replica_slots));
                 }
                 // A database is no sample of the keys, so its copy takes no part in the comparison.
                 Some(_) => {}
@@ -148,11 +143,7 @@ impl Keyspace {
         let fits = |bytes: u64, excess: i64| i128::from(bytes) <= i128::from(free_bytes) + i128::from(excess);
         let excess = self.excess_max() / 2;
         // A copy that needs the excess is admitted only if all planned ones fit, too. The other half is for their changes.
-        if fits(bytes, 0) || fits(bytes.max(planned_bytes), excess) {
-            return true;
-        }
-        // A node that spills makes room without the loss of a key, as long as its file has some.
-        self.can_spill_for(bytes)
+        fits(bytes, 0) || fits(bytes.max(planned_bytes), excess)
     }
 
     /// Bytes above the limit that the primaries of the replica slots should free. A replica reports them to each
@@ -207,13 +198,8 @@ impl Keyspace {
         }
     }
 
-    /// Whether this node has replica slots.
-    pub(crate) fn has_copies(&self) -> bool {
-        self.roles.has_copies()
-    }
-
     /// The bytes by which a node with copies may exceed its limit before it must evict.
-    pub(crate) fn excess_max(&self) -> i64 {
+    fn excess_max(&self) -> i64 {
         self.limit_bytes().cast_signed() / TOLERATED_SHARE
     }
 
@@ -225,10 +211,6 @@ impl Keyspace {
 
     #[cold]
     fn evict_slice(&self, shard: usize) -> bool {
-        // The values would be evicted now, and can be spilled in a moment.
-        if self.is_flash_busy() {
-            return true;
-        }
         let bytes = self.roles.pressure.load(Ordering::Relaxed);
         let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
         let freed = VictimSearch::new(self, shard).run_slice(bytes.max(1), false, &lock);

@@ -48,19 +48,11 @@ pub(super) struct BlockingKey {
     pub(super) has_changed: bool,
 }
 
-/// A flag that the next change of a key sets.
-#[derive(Debug)]
-pub(super) struct Watcher {
-    pub(super) flag: Arc<AtomicBool>,
-    /// Whether a spill or an install sets it, too. Those change a key's digest, but must not abort a transaction.
-    pub(super) sees_form: bool,
-}
-
 /// The observers of one database in one shard; see the module.
 #[derive(Debug, Default)]
 pub(crate) struct Observers {
-    /// The flags of transactions and of comparisons, by key.
-    pub(super) watched: HashMap<Box<[u8]>, Vec<Watcher>, RandomState>,
+    /// Flags of transactions, which a change of the key sets.
+    pub(super) watched: HashMap<Box<[u8]>, Vec<Arc<AtomicBool>>, RandomState>,
     /// Keys on which clients block, and those of them that were modified, in order.
     pub(super) blocking_keys: HashMap<Box<[u8]>, BlockingKey, RandomState>,
     pub(super) ready_keys: Vec<Box<[u8]>>,
@@ -104,7 +96,7 @@ impl Observers {
             && self.dirty_keys.iter().all(Option::is_none)
     }
 
-    pub(crate) fn flags_of(&self, slot: LocalSlot) -> u8 {
+    pub(super) fn flags_of(&self, slot: LocalSlot) -> u8 {
         self.slot_flags.get(slot.index()).copied().unwrap_or(0)
     }
 
@@ -150,20 +142,11 @@ impl Observers {
 
     /// Sets the flags of the watched keys that `is_changed` accepts.
     pub(super) fn invalidate_watched(&self, is_changed: impl Fn(&[u8]) -> bool) {
-        for (_, watchers) in self.watched.iter().filter(|(key, _)| is_changed(key)) {
-            for watcher in watchers {
-                watcher.flag.store(true, Ordering::Relaxed);
+        for (_, flags) in self.watched.iter().filter(|(key, _)| is_changed(key)) {
+            for flag in flags {
+                flag.store(true, Ordering::Relaxed);
             }
         }
-    }
-
-    /// Notifies the copies in progress and the comparisons that a key's string was spilled or installed. Returns whether
-    /// memory usage may have changed.
-    pub(crate) fn notify_form(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
-        for watcher in self.watched.get(key).into_iter().flatten().filter(|watcher| watcher.sees_form) {
-            watcher.flag.store(true, Ordering::Relaxed);
-        }
-        self.mark_dirty(self.flags_of(slot), key)
     }
 
     /// Notifies all observers of a change. Returns whether memory usage may have changed.
@@ -172,9 +155,9 @@ impl Observers {
         if change.edit == Edit::Unwatched {
             return self.notify_except_watchers(change);
         }
-        if let Some(watchers) = self.watched.get(change.key) {
-            for watcher in watchers {
-                watcher.flag.store(true, Ordering::Relaxed);
+        if let Some(flags) = self.watched.get(change.key) {
+            for flag in flags {
+                flag.store(true, Ordering::Relaxed);
             }
         }
         let recorded = self.modified_keys_enabled && self.flags_of(change.slot) & HIDDEN == 0;
@@ -221,16 +204,13 @@ impl Observers {
             keys.record(key);
             has_grown = true;
         }
-        has_grown | self.mark_dirty(flags, key)
-    }
-
-    /// Makes a key dirty if the flags of its slot name a copy in progress. Returns whether they do.
-    #[inline]
-    fn mark_dirty(&mut self, flags: u8, key: &[u8]) -> bool {
-        let Some(number) = usize::from(flags & DIRTY_KEY_SET).checked_sub(1) else { return false };
-        let Some(Some(set)) = self.dirty_keys.get_mut(number) else { return false };
-        set.record(key);
-        true
+        if let Some(number) = usize::from(flags & DIRTY_KEY_SET).checked_sub(1)
+            && let Some(Some(set)) = self.dirty_keys.get_mut(number)
+        {
+            set.record(key);
+            has_grown = true;
+        }
+        has_grown
     }
 }
 

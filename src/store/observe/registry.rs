@@ -11,9 +11,7 @@ use crate::memory::arena::Handle;
 use crate::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::observe::fill_leases::FillLease;
 use crate::observe::invalidation::ModifiedKeys;
-use crate::observe::observers::{
-    DIRTY_KEY_SET, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, REPLICA, Watcher,
-};
+use crate::observe::observers::{DIRTY_KEY_SET, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, REPLICA};
 use crate::table::EntryTable;
 use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
 use crate::transfer::log::ReplicationLog;
@@ -95,34 +93,25 @@ impl ObserverRegistry {
 
     /// Sets `flag` when the key next changes (WATCH). Returns false if that was already so.
     pub fn watch(&mut self, key: &[u8], flag: Arc<AtomicBool>) -> bool {
-        self.add_watcher(key, Watcher { flag, sees_form: false })
-    }
-
-    /// As [`Self::watch`], for all that changes the key's digest.
-    pub fn watch_digest(&mut self, key: &[u8], flag: Arc<AtomicBool>) -> bool {
-        self.add_watcher(key, Watcher { flag, sees_form: true })
-    }
-
-    fn add_watcher(&mut self, key: &[u8], watcher: Watcher) -> bool {
         let observers = self.activate();
-        let watchers = observers.watched.entry(key.into()).or_default();
-        if watchers.iter().any(|other| Arc::ptr_eq(&other.flag, &watcher.flag)) {
+        let flags = observers.watched.entry(key.into()).or_default();
+        if flags.iter().any(|other| Arc::ptr_eq(other, &flag)) {
             return false;
         }
-        observers.observed_bytes += if watchers.is_empty() { OBSERVED_KEY_BYTES + key.len() } else { 0 };
-        observers.observed_bytes += size_of::<Watcher>();
-        watchers.push(watcher);
+        observers.observed_bytes += if flags.is_empty() { OBSERVED_KEY_BYTES + key.len() } else { 0 };
+        observers.observed_bytes += size_of_val(&flag);
+        flags.push(flag);
         true
     }
 
     /// Ends the watch of a flag.
     pub fn unwatch(&mut self, key: &[u8], flag: &Arc<AtomicBool>) {
         let Some(observers) = &mut self.active else { return };
-        if let Some(watchers) = observers.watched.get_mut(key) {
-            let before = watchers.len();
-            watchers.retain(|other| !Arc::ptr_eq(&other.flag, flag));
-            observers.observed_bytes -= (before - watchers.len()) * size_of::<Watcher>();
-            if watchers.is_empty() {
+        if let Some(flags) = observers.watched.get_mut(key) {
+            let before = flags.len();
+            flags.retain(|other| !Arc::ptr_eq(other, flag));
+            observers.observed_bytes -= (before - flags.len()) * size_of_val(flag);
+            if flags.is_empty() {
                 observers.observed_bytes -= OBSERVED_KEY_BYTES + key.len();
                 observers.watched.remove(key);
             }

@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
-use crate::flash::stub::is_stub;
 use crate::key::Key;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
@@ -101,19 +100,6 @@ impl LogWriter<'_> {
         }
     }
 
-    /// Encodes a listed string that is about to be spilled, because the log never reads the disk. A string that needs several
-    /// records is left out, and the replicas lose it.
-    pub(crate) fn add_listed_string(&mut self, handle: Handle) {
-        let table = &*self.encoder.table;
-        let key = table.key(handle);
-        let slot = table.slot(handle);
-        let fits = table.string(handle).is_some_and(|string| key.len() + string.len() <= PART_BYTES);
-        if fits && self.log.has_slot(slot) && self.log.lists(key) {
-            *self.encoder.has_changed = true;
-            self.put_entry(slot, handle);
-        }
-    }
-
     /// Encodes a change, unless its key is listed anyway. Returns false if the key must be listed.
     fn record_change(&mut self, change: &Change<'_>) -> bool {
         let &Change { slot, key, edit, .. } = change;
@@ -144,7 +130,6 @@ impl LogWriter<'_> {
         let cell = self.encoder.table.arena.cell(handle);
         let length = match entry::kind(cell) {
             EntryKind::Inline | EntryKind::Packed => entry::size(cell),
-            EntryKind::Compressed if is_stub(cell) => return true,
             EntryKind::Compressed => {
                 entry::key(cell).len() + self.encoder.table.string(handle).map_or(0, StoredString::len)
             }

@@ -1,7 +1,7 @@
 //! Digests of entries, by which a primary and a replica compare their copies of a slot.
 //!
 //! A digest covers the key, the value, the attributes, and whether the key has a TTL. The TTL itself differs between
-//! nodes by the transmission time. Of a spilled string it covers the fingerprint, so a comparison reads no disk.
+//! nodes by the transmission time.
 //!
 //! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under the lock.
 //! Slots with many keys are compared in samples, key by key.
@@ -54,16 +54,13 @@ pub(crate) enum EntryDigest {
 impl EntryDigest {
     /// Digest of an entry; `None` if it has expired or is damaged.
     pub(crate) fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
-        if table.freshness(handle, now_ms) == Freshness::Expired {
-            return None;
-        }
-        if let Some(cold) = table.cold(handle) {
-            let content = of_bytes(seed, 0, &cold.stub().string.encode());
-            return Some(Self::Exact(of_entry(table, handle, seed, content)));
-        }
         let key = table.key(handle);
         let mut buffer = Vec::new();
         let value = table.plain_value(handle, &mut buffer)?;
+        let Metadata { expires_at_ms, attributes, .. } = table.metadata(handle);
+        if table.freshness(handle, now_ms) == Freshness::Expired {
+            return None;
+        }
         let (length, is_short) = match value {
             ValueRef::Str(bytes) => (bytes.len(), true),
             ValueRef::List(list) => (list.len(), list.len() <= ELEMENTS_MAX),
@@ -73,12 +70,19 @@ impl EntryDigest {
             ValueRef::Stream(stream) => (stream.entries().length() as usize, false),
         };
         let has_content = is_short && content_bytes(value, now_ms) <= CONTENT_BYTES_MAX;
-        let content = if has_content {
+        let mut content = if has_content {
             of_value(value, seed, now_ms)
         } else {
             of_bytes(seed, length as u64, value.value_type().name().as_bytes())
         };
-        let digest = of_entry(table, handle, seed, content);
+        if !attributes.is_empty() {
+            content = of_bytes(seed, content, attributes.as_bytes());
+        }
+        let digest = of_bytes(
+            seed,
+            content ^ u64::from(expires_at_ms.is_some()),
+            &key[..key.len().min(INLINE_KEY_MAX)],
+        );
         let has_field_ttls = matches!(value, ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
         Some(if key.len() > INLINE_KEY_MAX || has_content && has_field_ttls {
             // The digest covers neither the end of a long key nor the lengths of the fields' TTLs.
@@ -89,16 +93,6 @@ impl EntryDigest {
             Self::WithoutContent(digest, length)
         })
     }
-}
-
-/// Adds the key and the metadata of an entry to the digest of its `content`.
-fn of_entry(table: &EntryTable, handle: Handle, seed: u64, mut content: u64) -> u64 {
-    let key = table.key(handle);
-    let Metadata { expires_at_ms, attributes, .. } = table.metadata(handle);
-    if !attributes.is_empty() {
-        content = of_bytes(seed, content, attributes.as_bytes());
-    }
-    of_bytes(seed, content ^ u64::from(expires_at_ms.is_some()), &key[..key.len().min(INLINE_KEY_MAX)])
 }
 
 /// The checksum of a slot or of one of its keys, while it is computed.
@@ -140,7 +134,6 @@ impl SlotChecksum {
         let table = &db.table;
         if let Some((name, mut digest)) = self.large.pop() {
             if let Some(handle) = table.peek(&table.shard_map.key(&name))
-                && table.cold(handle).is_none()
                 && let Some(value) = table.plain_value(handle, &mut Vec::new())
                 && digest.add_part(value, now_ms)
             {
@@ -169,15 +162,6 @@ impl SlotChecksum {
         };
         self.sum = self.sum.wrapping_add(digest);
     }
-}
-
-/// The terms on which an outdated copy is listed.
-#[derive(Clone, Copy, Debug)]
-pub struct Listing {
-    pub seed: u64,
-    pub now_ms: u64,
-    /// Whether the stubs without a record are removed, so that the primary sends their strings again.
-    pub wants_lost_strings: bool,
 }
 
 /// The steps by which a database's copy of a slot is compared key by key, and repaired.
@@ -258,9 +242,6 @@ impl<'a> CopyRepair<'a> {
 
     /// The cost of an entry in keys.
     fn cost(&self, handle: Handle) -> usize {
-        if self.db.table.cold(handle).is_some() {
-            return 1;
-        }
         1 + (self.db.table.footprint(handle) + self.db.table.saved_bytes(handle)) / KEY_BYTES
     }
 
@@ -270,17 +251,14 @@ impl<'a> CopyRepair<'a> {
         &mut self,
         slot: LocalSlot,
         from: ScanPosition,
-        listing: Listing,
+        seed: u64,
+        now_ms: u64,
         out: &mut Vec<KeyDigest>,
     ) -> Option<ScanPosition> {
         let mut handles = Vec::new();
         let next = self.db.table.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
         for handle in handles {
-            let digest = EntryDigest::of(&self.db.table, handle, listing.seed, listing.now_ms);
-            let is_lost = || self.db.table.cold(handle).is_some_and(|cold| cold.detach().is_lost());
-            if let Some(EntryDigest::Exact(digest)) = digest
-                && !(listing.wants_lost_strings && is_lost())
-            {
+            if let Some(EntryDigest::Exact(digest)) = EntryDigest::of(&self.db.table, handle, seed, now_ms) {
                 out.push((self.db.table.key(handle).to_vec(), digest));
             } else {
                 self.db.remove_entry(self.db.table.key_hash(handle), handle, Cause::Write);

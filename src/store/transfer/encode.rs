@@ -69,15 +69,8 @@ impl EntryEncoder<'_> {
     }
 
     /// Sends one entry, or its absence if it has expired: the target may have an older value. A large collection is
-    /// only queued, and a spilled string is read after the release of the lock. Returns the size of the value.
+    /// only queued. Returns the size of the value.
     fn export_entry(&self, slot: Slot, handle: Handle, now_ms: u64, out: &mut SendBuffer) -> usize {
-        if let Some(cold) = self.table.cold(handle)
-            && let Some(meta) = self.entry_meta(handle, now_ms)
-        {
-            out.entries += 1;
-            out.push_cold(self.table.key(handle), slot, meta, self.table.attributes(handle), cold.detach());
-            return cold.plain_bytes();
-        }
         if !self.table.object_value(handle).is_some_and(rdb::needs_parts) {
             return self.export_whole(slot, handle, now_ms, out);
         }
@@ -118,20 +111,16 @@ impl EntryEncoder<'_> {
         bytes
     }
 
-    /// Appends the record of an entry whose value is no object, or its absence if the value is damaged. Of a spilled string,
-    /// the record has only the fingerprint. Returns the size of the value.
+    /// Appends the record of an entry whose value is no object, or its absence if the value is damaged. Returns the size of
+    /// the value.
     #[inline]
     pub(super) fn encode_short(&self, handle: Handle, meta: EntryMeta, out: &mut Vec<u8>) -> usize {
         let cell = self.table.arena.cell(handle);
         let key = entry::key(cell);
         let mut buffer = Vec::new();
-        let fingerprint;
         let (body, value) = if entry::kind(cell) == EntryKind::Packed {
             let (encoding, value) = entry::packed(cell);
             (BodyKind::Packed(encoding), value)
-        } else if let Some(cold) = self.table.cold(handle) {
-            fingerprint = cold.stub().string.encode();
-            (BodyKind::Spilled, &fingerprint[..])
         } else if let Some(value) = self.table.string(handle).and_then(|string| string.plain_in(&mut buffer))
         {
             (BodyKind::String, value)

@@ -363,10 +363,6 @@ impl SlotExport {
     /// Returns whether the log will send a key.
     fn defer(&mut self, db: &Db, key: &Key<'_>, now_ms: u64) -> bool {
         let is_string = |handle| matches!(db.table.object_value(handle), Some(Value::Str(_)));
-        // The log would send only the fingerprint of a string that has been spilled since.
-        if db.cold(key, now_ms).is_some() {
-            self.deferred.remove(key.bytes);
-        }
         if self.deferrable_bytes > 0
             && db.table.peek(key).is_some_and(is_string)
             && self.deferred.insert(key.bytes.into())

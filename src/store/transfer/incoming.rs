@@ -15,9 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};
-use crate::entry::{INLINE_KEY_MAX, Metadata};
-use crate::flash::cold::ColdValue;
-use crate::flash::stub::Fingerprint;
+use crate::entry::Metadata;
 use crate::key::Key;
 use crate::keyspace::{Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
@@ -176,17 +174,8 @@ struct IncomingEntry<'a> {
 /// A change of one key that takes a short time. Its times are those of this node's clock.
 enum IncomingChange<'a> {
     Entry(IncomingEntry<'a>),
-    /// The source has spilled the string with this fingerprint.
-    Spill {
-        meta: EntryMeta,
-        attributes: Attributes<'a>,
-        string: Fingerprint,
-    },
     Absent,
-    Patch {
-        offset: usize,
-        bytes: &'a [u8],
-    },
+    Patch { offset: usize, bytes: &'a [u8] },
     Expiry(Option<u64>),
 }
 
@@ -452,10 +441,9 @@ impl IncomingSlots {
         let mut run = Vec::with_capacity(RECORDS_PER_STEP);
         let mut done = 0;
         let mut wanted = 0;
-        let mut spilled = 0;
         let mut shard = None;
         let is_long = self.is_long_step(records);
-        while run.len() < RECORDS_PER_STEP && wanted + spilled < BYTES_PER_STEP && done < records.len() {
+        while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
             // The next call handles a record of another kind first.
             let Ok((record, length)) = Record::decode(&records[done..]) else { break };
             // Such a patch must begin a call of its own, so that the caller sees it in `is_long_step`.
@@ -468,18 +456,10 @@ impl IncomingSlots {
                 break;
             }
             self.check_incoming(key.slot)?;
-            match change {
-                IncomingChange::Entry(..) | IncomingChange::Absent => self.discard_parts(&key),
-                IncomingChange::Spill { string, .. } => {
-                    self.discard_parts(&key);
-                    keyspace.expect_stubs();
-                    spilled += string.length as usize;
-                }
-                IncomingChange::Patch { .. } | IncomingChange::Expiry(_) => {}
+            if matches!(change, IncomingChange::Entry(..) | IncomingChange::Absent) {
+                self.discard_parts(&key);
             }
             wanted += match record {
-                // A stub takes the place of its string.
-                Record::Entry { meta, .. } if meta.body == BodyKind::Spilled => 0,
                 Record::Entry { attributes, value, .. } => {
                     key.bytes.len() + value.len() + attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
                 }
@@ -500,7 +480,7 @@ impl IncomingSlots {
         now_ms: u64,
     ) -> Result<usize, ApplyError> {
         let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else { return Ok(0) };
-        // Removals and spills are the way out for a node that is over its limit, so they are never refused.
+        // Removals are the way out for a node that is over its limit, so they are never refused.
         if batch.wanted_bytes > 0 {
             keyspace.evict_for_incoming(shard, batch.wanted_bytes)?;
         }
@@ -512,10 +492,6 @@ impl IncomingSlots {
                 IncomingChange::Entry(entry) => {
                     self.entries += 1;
                     target.put(Some(entry), now_ms).map(|()| true)
-                }
-                IncomingChange::Spill { meta, attributes, string } => {
-                    let value = target.cold_copy(string, keyspace.has_room_for_records());
-                    target.put(Some(IncomingEntry { meta, attributes, value }), now_ms).map(|()| true)
                 }
                 IncomingChange::Absent => target.put(None, now_ms).map(|()| true),
                 IncomingChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
@@ -534,11 +510,6 @@ impl IncomingSlots {
         record: Record<'a>,
     ) -> Result<Option<(&'a [u8], IncomingChange<'a>)>, ApplyError> {
         Ok(Some(match record {
-            Record::Entry { meta, attributes, key, value } if meta.body == BodyKind::Spilled => {
-                let string = Fingerprint::decode(value).filter(|_| key.len() <= INLINE_KEY_MAX);
-                let string = string.ok_or(RecordError::Unknown)?;
-                (key, IncomingChange::Spill { meta: self.localized(meta), attributes, string })
-            }
             Record::Entry { meta, attributes, key, value } if meta.body.is_whole() => {
                 let value = match meta.body {
                     BodyKind::String => NewValue::String(value.into()),
@@ -578,17 +549,11 @@ impl<'a> HiddenKey<'a> {
         Ok(Self { db, key })
     }
 
-    /// Takes the value out of the entry; `None` if the key does not exist, or has a stub, whose read would block the thread.
+    /// Takes the value out of the entry; `None` if the key does not exist.
     fn take_value(self) -> Option<Value> {
         let Self { db, key } = self;
-        let found = db.peek(key).filter(|found| db.table.cold(db.handle(*found)).is_none())?;
+        let found = db.peek(key)?;
         db.take_value(found).or_else(|| db.copy_value(found))
-    }
-
-    /// The value for a string that the source has spilled; see [`ColdValue::of_copy`].
-    fn cold_copy(&self, string: Fingerprint, may_keep: bool) -> NewValue<'static> {
-        let table = &self.db.table;
-        NewValue::Cold(Box::new(ColdValue::of_copy(table, table.peek(self.key), string, may_keep)))
     }
 
     /// Stores an incoming value, or removes the key.
@@ -619,11 +584,6 @@ impl<'a> HiddenKey<'a> {
         let Self { db, key } = self;
         let is_long_enough = |found: &Found| db.string(*found).is_some_and(|string| string.len() >= offset);
         let Some(found) = db.peek(key).filter(is_long_enough) else { return Ok(false) };
-        // The primary has its string in memory, so this stub has missed an install. The whole key will replace it.
-        if db.table.cold(db.handle(found)).is_some() {
-            db.remove(key.hashed, found);
-            return Ok(false);
-        }
         let Some(found) = db.expand(key, found)? else { return Ok(false) };
         db.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
         Ok(true)
@@ -662,8 +622,8 @@ fn decode_collection(body: BodyKind, bytes: &[u8]) -> Result<Value, ApplyError> 
     let value = match body {
         BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
         BodyKind::String | BodyKind::Encoded => Value::decode(bytes),
-        // Parts are assembled first, and a spill fits into one record.
-        BodyKind::PartOf { .. } | BodyKind::DeltaOf | BodyKind::Spilled => None,
+        // Unreachable: parts are assembled first.
+        BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
     };
     value.ok_or(ApplyError::Malformed(RecordError::Unknown))
 }

@@ -227,7 +227,6 @@ impl ReplicationLog {
                         debug_assert_eq!(next, None, "the entry fits into one record");
                     });
                 }
-                Piece::Cold(_) => debug_assert!(false, "only a copy reads spilled strings"),
                 Piece::Shared(entry, _) => {
                     // The earlier records become a segment first, so that the changes stay in order.
                     self.segment_bytes += self.records.len() + entry.bytes();

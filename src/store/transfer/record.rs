@@ -11,7 +11,7 @@
 //!   7 expiry  key bytes · key · expiration (0: none)         the key was accessed, and has this expiration
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
-//!           the first and 2 for the last · 36 changed elements of one · 37 a spilled string, from level 2 on)
+//!           the first and 2 for the last · 36 changed elements of one)
 //!           · last access (2 bytes, seconds modulo 2^16) · expiration, if flagged
 //!           · bytes of the attributes · attributes, if flagged
 //! ```
@@ -33,8 +33,6 @@ use crate::entry::{FREQUENCY_MAX, Queue};
 use crate::value::PackedEncoding;
 use larder_base::slot::Slot;
 
-/// The first format level with [`BodyKind::Spilled`].
-pub const SPILL_LEVEL: u16 = 1;
 /// Longest key and value together in one record, and the longest part of a split entry.
 pub const PART_BYTES: usize = 256 * 1024;
 /// Values from this size on take more than some milliseconds to copy, encode or decode. A replication thread leaves
@@ -66,7 +64,6 @@ const IS_FIRST: u8 = 1;
 const IS_LAST: u8 = 1 << 1;
 const PART_OF_MAX: u8 = PART_OF | IS_FIRST | IS_LAST;
 const DELTA_OF: u8 = PART_OF_MAX + 1;
-const SPILLED: u8 = DELTA_OF + 1;
 
 /// The format of a value's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,8 +81,6 @@ pub enum BodyKind {
     },
     /// Changed elements of a collection that was sent in parts, or is being sent.
     DeltaOf,
-    /// The length (3 bytes) and the XXH3 hash of a string that the source has spilled. The receiver spills its own copy of it.
-    Spilled,
 }
 
 impl BodyKind {
@@ -100,7 +95,6 @@ impl BodyKind {
             Self::Packed(encoding) => encoding as u8,
             Self::Encoded => ENCODED,
             Self::DeltaOf => DELTA_OF,
-            Self::Spilled => SPILLED,
             Self::PartOf { is_first, is_last } => {
                 PART_OF | if is_first { IS_FIRST } else { 0 } | if is_last { IS_LAST } else { 0 }
             }
@@ -112,7 +106,6 @@ impl BodyKind {
             STRING => Ok(Self::String),
             ENCODED => Ok(Self::Encoded),
             DELTA_OF => Ok(Self::DeltaOf),
-            SPILLED => Ok(Self::Spilled),
             PART_OF..=PART_OF_MAX => {
                 let has = |flag: u8| number & flag != 0;
                 Ok(Self::PartOf { is_first: has(IS_FIRST), is_last: has(IS_LAST) })
@@ -403,7 +396,6 @@ mod tests {
         let body = prop_oneof![
             Just(BodyKind::String),
             Just(BodyKind::Encoded),
-            Just(BodyKind::Spilled),
             (1..=6u8).prop_map(|number| BodyKind::Packed(PackedEncoding::from_number(number))),
             any::<[bool; 2]>().prop_map(|[is_first, is_last]| BodyKind::PartOf { is_first, is_last }),
         ];

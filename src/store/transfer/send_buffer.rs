@@ -1,22 +1,15 @@
 //! The migration's queue of encoded records: small entries as bytes, long values shared with the store.
 //!
-//! Long values are copied on output, outside all locks, in records of at most [`PART_BYTES`]. Spilled strings are read
-//! then, too. Each is sent as a string, and then as its spill.
+//! Long values are copied on output, outside all locks, in records of at most [`PART_BYTES`].
 
 use std::collections::VecDeque;
-use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 
 use crate::attributes::{Attributes, AttributesBuf};
 use crate::entry::Queue;
-use crate::flash::cold::{ColdValue, RecordRead};
 use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
 use larder_base::slot::Slot;
-use larder_flash::ReadError;
-
-/// The spilled strings among so many of the first pieces are read at the same time.
-const READ_PIECES_MAX: usize = 16;
 
 /// Records to send, in order.
 #[derive(Debug, Default)]
@@ -35,16 +28,6 @@ pub(crate) enum Piece {
     Records(Vec<u8>),
     /// An entry, and the bytes of its key and value that were sent.
     Shared(SharedEntry, usize),
-    Cold(Box<ColdEntry>),
-}
-
-/// An entry whose string has been spilled.
-#[derive(Debug)]
-pub(crate) struct ColdEntry {
-    /// Its record has the fingerprint of the string.
-    spill: SharedEntry,
-    value: ColdValue,
-    read: Option<RecordRead>,
 }
 
 /// An entry whose value is shared with the store.
@@ -113,13 +96,11 @@ impl SendBuffer {
     }
 
     /// Appends whole records to `out` until it holds about `bytes`; it may exceed them by the bytes of one step.
-    /// Returns whether records remain. Long values are copied here, outside all locks. It stops early at a spilled string,
-    /// which [`Self::poll_cold`] must read first.
+    /// Returns whether records remain. Long values are copied here, outside all locks.
     pub fn fill(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
         while out.len() < bytes {
             match self.pieces.front_mut() {
                 None => return false,
-                Some(Piece::Cold(_)) => return true,
                 Some(Piece::Records(records)) => {
                     if out.is_empty() {
                         std::mem::swap(out, records);
@@ -137,56 +118,6 @@ impl SendBuffer {
             }
         }
         !self.pieces.is_empty()
-    }
-
-    /// Reads the spilled string at which [`Self::fill`] has stopped. The waker is called at the end of a read, but not at its
-    /// timeout, so the caller must also ask from time to time. Of a string that cannot be read, only the spill is sent.
-    ///
-    /// # Errors
-    /// The disk is stalled. The string still exists, so the copy must not go on without it.
-    pub fn poll_cold(&mut self, waker: &Waker) -> Poll<Result<(), ReadError>> {
-        for piece in self.pieces.iter_mut().take(READ_PIECES_MAX) {
-            if let Piece::Cold(entry) = piece
-                && entry.read.is_none()
-            {
-                entry.read = Some(entry.value.start_read(waker));
-            }
-        }
-        let Some(Piece::Cold(entry)) = self.pieces.front_mut() else { return Poll::Ready(Ok(())) };
-        let Some(read) = entry.read.take_if(|read| read.is_done()) else { return Poll::Pending };
-        let string = match read.wait().and_then(|record| entry.value.plain(record)) {
-            Err(ReadError::TimedOut) => return Poll::Ready(Err(ReadError::TimedOut)),
-            read => read.ok(),
-        };
-        let spill = entry.spill.clone();
-        let string = string.map(|string| {
-            let meta = EntryMeta { body: BodyKind::String, ..spill.meta };
-            SharedEntry { meta, value: string.into(), ..spill.clone() }
-        });
-        self.pieces[0] = Piece::Shared(spill, 0);
-        if let Some(string) = string {
-            self.pieces.push_front(Piece::Shared(string, 0));
-        }
-        Poll::Ready(Ok(()))
-    }
-
-    /// Appends an entry whose string is read only on output.
-    pub(crate) fn push_cold(
-        &mut self,
-        key: &[u8],
-        slot: Slot,
-        meta: EntryMeta,
-        attributes: Attributes<'_>,
-        value: ColdValue,
-    ) {
-        let spill = SharedEntry {
-            meta: EntryMeta { body: BodyKind::Spilled, ..meta },
-            attributes: attributes.into(),
-            slot,
-            key: key.into(),
-            value: Bytes::copy_from_slice(&value.string.encode()),
-        };
-        self.pieces.push_back(Piece::Cold(Box::new(ColdEntry { spill, value, read: None })));
     }
 
     /// The pieces in order, without a copy of long values. No record may have been sent.

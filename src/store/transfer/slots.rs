@@ -48,7 +48,6 @@ impl<'a> SlotRole<'a> {
         }
         let slot_count = db.table.shard_map.slots_per_shard();
         db.observers_mut().toggle_replica(self.slot, slot_count);
-        db.table.stubs.set_replica(self.slot, is_replica);
         if db.table.index.slot_len(self.slot) > 0 {
             db.eviction.queue_rebuild_slab = Some(0);
         }
@@ -77,9 +76,9 @@ impl Keyspace {
         self.with_slot(slot, |db, local| db.slot_bytes(local) as u64)
     }
 
-    /// As [`Self::slot_bytes`], if no value were compressed or spilled.
-    pub fn copied_slot_bytes(&self, slot: Slot) -> u64 {
-        self.with_slot(slot, |db, local| db.copied_slot_bytes(local) as u64)
+    /// As [`Self::slot_bytes`], if no value were compressed.
+    pub fn plain_slot_bytes(&self, slot: Slot) -> u64 {
+        self.with_slot(slot, |db, local| db.plain_slot_bytes(local) as u64)
     }
 
     /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its shard's lock.

@@ -192,25 +192,3 @@ fn use_each_gateway(cluster: &Cluster) {
         }
     }
 }
-
-#[test]
-fn the_failing_flash_disk_of_one_node_degrades_the_cluster() {
-    let mut cluster = Cluster::start(1, &["--maxmemory", "256mb", "--enable-debug-command", "yes"]);
-    let tier = "--node-name cold --flash-dir {dir} --flash-size 16mb --debug-spill-all yes --compression no";
-    let cold = cluster.join_with(&Vec::from_iter(tier.split(' ')));
-    cluster.wait_ok();
-    wait_for_status(&cluster, "\nflash    0 B of 16 MB; ");
-
-    cluster.connect(cold).check("DEBUG FLASH-FAULT ERRORS", "OK");
-    let mut client = cluster.client();
-    let mut turn = 0;
-    cluster.wait("both nodes name the disk", || {
-        // Each value is longer than a write buffer, so it goes to the disk at once.
-        turn += 1;
-        client.cmd(&["SET", &format!("key:{}", turn % 16), &format!("{turn:010}").repeat(30_000)]);
-        [0, cold].into_iter().all(|number| {
-            let status = larder(cluster.address(number), &["status"]).stdout;
-            status.starts_with("health   degraded: the flash disk of cold ")
-        })
-    });
-}

@@ -4,7 +4,6 @@
 //! as a worker would run them. A process starts and stops as a real one does, with its snapshot.
 
 use std::cell::RefCell;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +33,6 @@ use larder::raft::WriteMode;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 use larder::server::shutdown::leave_cluster;
-use larder::store::flash::Options;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use turmoil::Sim;
@@ -53,8 +51,6 @@ pub const NODE_TIMEOUT_MS: u64 = 2_000;
 const JOIN_DELAY_S: u64 = 2;
 /// `maxmemory` of a node that clients fill.
 const FULL_MAXMEMORY: &str = "1mb";
-/// Size of the file of a flash tier. No process spills as much.
-const FLASH_BYTES: u64 = 16 << 20;
 /// The time of every clock at the start, before its offset.
 const EPOCH_MS: u64 = 1_790_000_000_000;
 
@@ -127,15 +123,18 @@ pub struct Plan {
     pub is_small: bool,
     /// Whether the node compresses every string.
     pub compresses: bool,
-    /// Whether the nodes spill every string. One machine in four has no flash tier all the same.
-    pub spills: bool,
 }
 
 impl Host {
     /// Adds a machine to the simulation and starts its node.
     pub fn new(sim: &mut Sim<'_>, plan: Plan) -> Self {
         let name = format!("node-{}", plan.number);
-        let dir = plan.is_durable.then(new_directory);
+        let dir = plan.is_durable.then(|| {
+            let memory = std::path::Path::new("/dev/shm");
+            let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
+            // All simulations draw the same random names. After collisions, tempfile would read the seeded generator.
+            TempDir::with_prefix_in(format!("larder-{}-", std::process::id()), parent).expect("a directory")
+        });
         let process: Cell = Rc::default();
         let ip = sim.lookup(name.as_str());
         let seeds =
@@ -346,33 +345,6 @@ fn run(worker: &mut WorkerLocal, session: &mut Session, request: &OwnedArgs) -> 
     }
 }
 
-fn new_directory() -> TempDir {
-    let memory = Path::new("/dev/shm");
-    let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-    // All simulations draw the same random names. After collisions, tempfile would read the seeded generator.
-    TempDir::with_prefix_in(format!("larder-{}-", std::process::id()), parent).expect("a directory")
-}
-
-/// Gives a process a flash tier that spills every string. Its reads end at once, and its clock stands still, so the
-/// speed of the real disk decides nothing.
-fn open_flash(hub: &Hub, dir: &Path) {
-    let path = dir.join("larder.flash");
-    // The checks may still hold a part of the last process, and with it the lock of its file. A copy has no lock.
-    if path.exists() {
-        let copy = dir.join("larder.flash.copy");
-        std::fs::copy(&path, &copy).and_then(|_| std::fs::rename(&copy, &path)).expect("a copy");
-    }
-    let options = Options {
-        path,
-        size_bytes: FLASH_BYTES,
-        daily_bytes: 0,
-        memory_bytes: u64::MAX,
-        clock: Clock::manual(hub.clock.wall_ms()),
-        has_readers: false,
-    };
-    hub.keyspace.open_flash(options, true).expect("a tier");
-}
-
 fn shown_ms(elapsed: Duration, rate: f64, offset_ms: u64) -> u64 {
     EPOCH_MS + offset_ms + (elapsed.as_millis() as f64 * rate) as u64
 }
@@ -402,13 +374,6 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         config = compression::with(config, compression::ALWAYS);
     }
     let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
-    if plan.spills && plan.number % 4 != 2 {
-        // The file outlives its name, so a directory of its own can go at once.
-        match &settings.dir {
-            Some(dir) => open_flash(&hub, dir),
-            None => open_flash(&hub, new_directory().path()),
-        }
-    }
     let new = NewClient {
         peer: String::new(),
         local: String::new(),
@@ -452,7 +417,6 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     let save = async {
         let stopped = node.ownership().stopped().await;
         if let Some(path) = hub.config.load().snapshot_path() {
-            hub.keyspace.close_flash();
             let options = SaveOptions { pace: SavePace::Full, node: stopped.as_ref(), progress: &|_| Ok(()) };
             file::save(&hub, &path, options).expect("the disk has room");
             update(&|process| process.has_saved = true);

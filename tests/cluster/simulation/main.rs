@@ -3,7 +3,7 @@
 //! Three to six nodes form a cluster, join and leave. The network splits, delays and drops messages.
 //! Processes freeze, crash and restart, with and without their disks, and several of them shut down together and return
 //! with their snapshots. Faults overlap, and in a quarter of the seeds the nodes are full.
-//! In one of four other seeds, they compress every string, and in some they spill it. Each machine's clock has its own offset and a
+//! In one of four other seeds, they compress every string. Each machine's clock has its own offset and a
 //! rate of 0.95 to 1.05, and is sometimes changed by up to an hour. Clients read and write throughout. After
 //! every step of 5 ms the simulation checks these guarantees:
 //!
@@ -138,7 +138,6 @@ pub struct World {
     has_exact_clocks: bool,
     /// Whether the nodes compress every string. Small nodes never do.
     compresses: bool,
-    spills: bool,
 }
 
 /// The machines of a healthy cluster, by their part in Raft.
@@ -158,7 +157,6 @@ impl World {
         world.clients.flushes = true;
         // One of four seeds in a row, with changing numbers of replicas.
         world.compresses |= (seed + seed / 4) % 4 == 1;
-        world.spills |= matches!(seed % 8, 1 | 2);
         if seed / 4 % 4 == 1 {
             world.limit_memory();
         }
@@ -227,7 +225,6 @@ impl World {
             is_quiet: false,
             has_exact_clocks: false,
             compresses: compression::is_forced(),
-            spills: asked("LARDER_TEST_SPILL").is_some(),
         }
     }
 
@@ -294,7 +291,6 @@ impl World {
             failure_grace_s: self.failure_grace_s,
             is_small: self.clients.fills_nodes,
             compresses: self.compresses,
-            spills: self.spills && !self.clients.fills_nodes,
         };
         let host = Host::new(&mut self.sim, plan);
         self.hosts.push(host);

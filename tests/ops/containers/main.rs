@@ -10,7 +10,6 @@ mod dns;
 mod drop_in;
 mod external_clients;
 mod faults;
-mod flash;
 mod image;
 #[path = "../kubernetes/chart.rs"]
 mod kubernetes;

@@ -24,7 +24,7 @@ const RESERVE_S: i64 = 10;
 /// Values that switch everything on.
 const ALL_ON: &str = r#"
 replicas: 8
-config: {maxclients: 1000000, guard: yes, maxmemory: 50%, cluster-drain-timeout: 600, flash-size: 4gb}
+config: {maxclients: 1000000, guard: yes, maxmemory: 50%, cluster-drain-timeout: 600}
 rules: ["session: EVICT no", '"" DB 1 EVICT no']
 users: {acl: ["user shop on >hush ~cart:* +@all"]}
 tls: {existingSecret: certificates, clientCertificates: true}
@@ -205,7 +205,6 @@ fn the_program_accepts_the_environment_and_listens_where_the_chart_expects() {
         if values == ALL_ON {
             assert_eq!([&parameters["maxclients"], &parameters["guard"]], ["1000000", "true"]);
             assert_eq!([&parameters["tls-cluster"], &parameters["tls-metrics"]], ["true"; 2]);
-            assert_eq!(parameters["flash-size"], "4gb");
         }
     }
 }
@@ -272,8 +271,7 @@ fn wrong_values_are_refused_by_name() {
         ("replica: 3", "replica"),
         ("config: {port: 7000}", "config.port: the chart sets this parameter"),
         ("config: {requirepass: hush}", "config.requirepass: the chart sets this parameter"),
-        ("config: {flash-dir: /ssd}", "config.flash-dir: the chart sets this parameter"),
-        ("{config: {flash-size: 1gb}, persistence: {enabled: false}}", "the file needs a volume"),
+        ("config: {flash-size: 1gb}", "config.flash-size: the flash tier is for single servers"),
         ("users: {acl: [user a], existingSecret: b}", "are both set"),
     ] {
         let refused = helm(&["template"], values);

@@ -2,10 +2,11 @@
 //! after a migration. Grafana itself is not needed, as the tests send the same queries.
 
 use super::alerts::{ALONE, FLASH_FAILING, Load, flags, ips};
-use super::prometheus::{self, JOB, Prometheus};
+use super::prometheus::{self, JOB, METRICS_PORT, Prometheus};
 use super::support::client::Client;
 use super::support::cluster::Cluster;
 use super::support::deployed::{self, list, string};
+use super::support::server::Server;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -262,13 +263,18 @@ fn a_flash_tier_has_data_and_its_failure_gives_one_alert() {
     if !prometheus::is_installed() {
         return;
     }
-    let tier = "--dir {dir} --maxmemory 256mb --compression no --flash-size 16mb --flash-daily-writes 1024gb \
-        --debug-spill-all yes";
-    let cluster = Cluster::start(1, &[flags(), tier.split(' ').collect()].concat());
-    let prometheus = Prometheus::start(cluster.address(0).ip());
-    cluster.wait_ok();
-    prometheus.watch(&ips(&cluster));
-    let mut client = cluster.connect(0);
+    // The server is no node. It only takes a free address, because Prometheus expects fixed ports.
+    let mut addresses = Cluster::prepare(&[]);
+    let number = addresses.add_address();
+    let ip = addresses.address(number).ip();
+    let flags = format!(
+        "--metrics-bind {ip} --metrics-port {METRICS_PORT} --maxmemory 256mb --compression no --flash-dir . \
+         --flash-size 16mb --flash-daily-writes 1024gb --debug-spill-all yes"
+    );
+    let server = Server::start(&Vec::from_iter(flags.split(' ')));
+    let prometheus = Prometheus::start(ip);
+    prometheus.watch(&[ip]);
+    let mut client = server.connect();
     let dashboard = deployed::document(DASHBOARD);
     prometheus.wait("every panel of the tier has data", |prometheus| {
         use_the_disk(&mut client);

@@ -156,7 +156,6 @@ fn the_metadata_of_a_node_is_frozen() {
         cluster: ClusterId(8),
         cannot_vote: true,
         memory: NodeMemory { used_bytes: 9, limit_bytes: 10 },
-        flash: NodeMemory { used_bytes: 17, limit_bytes: 18 },
         key_count: KeyCount { keys: 11, slots: 12 },
         database_keys: [(1, 14), (15, 16)].into(),
         clock_step: None,

@@ -1,10 +1,10 @@
 //! Commands on values that are on the disk: their replies, and the reads that they take.
 
 use super::{Disk, KEYS, VALUE_BYTES, keys, value, verify, write, write_out};
-use crate::support::client::encode;
+use crate::support::client::{Client, encode};
 use crate::support::documents::count;
 use crate::support::frame::Frame;
-use crate::support::server::wait_until;
+use crate::support::server::{reserve_port, wait_until};
 
 fn bulk(number: usize) -> Frame {
     Frame::Bulk(value(number).into_bytes())
@@ -22,6 +22,17 @@ fn a_cold_get_takes_one_read() {
     // The value has returned to the disk. It needs a new record only if its old one lies in the older half.
     let reused = count(&mut client, "flash_reused_values");
     assert_eq!(count(&mut client, "flash_spilled_values") + reused, spilled + 1);
+}
+
+#[test]
+fn the_gateway_port_of_a_single_server_serves_cold_values() {
+    let disk = Disk::new();
+    let port = reserve_port();
+    let (server, mut client) = disk.with_cold_keys(&["--gateway-port", &port.to_string()]);
+    let mut gateway = Client::connect((server.address().ip(), port).into()).expect("a connection");
+    assert_eq!(verify(&mut gateway, "key:", 0..KEYS), KEYS);
+    assert!(count(&mut client, "flash_disk_reads") > 0);
+    assert_eq!(count(&mut client, "flash_blocking_reads"), 0);
 }
 
 #[test]

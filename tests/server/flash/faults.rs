@@ -135,7 +135,7 @@ fn a_stalled_disk_delays_only_the_readers_of_its_values() {
     assert!(client.line("GET key:99").is_error());
     client.check("DEBUG FLASH-FAULT NONE", "OK");
     wait_until("the stall has ended", || info(&mut client, "flash_state") == "ok");
-    wait_until("the pinned value is recalled", || count(&mut client, "flash_values") == KEYS - 2);
+    wait_until("the pinned value is promoted", || count(&mut client, "flash_values") == KEYS - 2);
     assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS - 1);
 }
 

@@ -15,7 +15,6 @@ fn the_overview_shows_the_tier_and_predicts_no_hit_ratio() {
         seen = overview(&mut client);
         seen.flash.is_some_and(|flash| flash.used_bytes > 0 && flash.hits > 0.0 && flash.read_us > 0)
     });
-    assert_eq!(seen.nodes[0].flash, seen.flash);
     let flash = seen.flash.expect("a tier");
     assert_eq!((flash.size_bytes, flash.budget_bytes, flash.is_failing), (16 << 20, 1 << 40, false));
     assert!(flash.written_bytes > 0 && flash.hits <= seen.total.hits, "{flash:?}");

@@ -10,10 +10,10 @@ use crate::support::server::{Server, reserve_port, wait_until};
 
 /// The error output of a server that does not start.
 #[track_caller]
-fn refusal(disk: &Disk, size: &str) -> String {
+fn refusal(disk: &Disk, size: &str, flags: &[&str]) -> String {
     let port = reserve_port().to_string();
-    let output =
-        larder(&["--port", &port, "--metrics-port", "0", "--dir", disk.path(), "--flash-size", size]);
+    let common = ["--port", &port, "--metrics-port", "0", "--dir", disk.path(), "--flash-size", size];
+    let output = larder(&[&common, flags].concat());
     assert!(!output.status.success());
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
@@ -178,13 +178,13 @@ fn the_file_of_another_server_is_not_read() {
 fn a_file_that_cannot_be_used_ends_the_start() {
     let disk = Disk::new();
     fs::write(disk.file(), "the only copy of a novel, in its first draft").expect("a file");
-    assert!(refusal(&disk, "8mb").contains("not a flash file of Larder"));
+    assert!(refusal(&disk, "8mb", &[]).contains("not a flash file of Larder"));
     assert!(fs::read_to_string(disk.file()).is_ok_and(|text| text.ends_with("draft")));
     fs::remove_file(disk.file()).expect("the file");
-    assert!(refusal(&disk, "1000000gb").contains("cannot be allocated with"));
+    assert!(refusal(&disk, "1000000gb", &[]).contains("cannot be allocated with"));
     assert!(!disk.file().exists());
     let _running = disk.start(EAGER);
-    assert!(refusal(&disk, "16mb").contains("another process uses it"));
+    assert!(refusal(&disk, "16mb", &[]).contains("another process uses it"));
 }
 
 #[test]
@@ -192,6 +192,28 @@ fn a_tier_needs_a_directory() {
     let error =
         |flags: &[&str]| served(&[&["--flash-size", "1gb"], flags].concat(), &[]).err().unwrap_or_default();
     assert!(error(&[]).contains("requires dir or flash-dir"));
-    assert_eq!(error(&["--dir", "data", "--cluster-enabled", "yes"]), "");
     assert_eq!(error(&["--flash-dir", "data"]), "");
+}
+
+#[test]
+fn a_cluster_node_refuses_a_tier() {
+    const REFUSAL: &str = "flash-size: the flash tier is for single servers";
+    let disk = Disk::new();
+    let file = disk.0.path().join("larder.toml");
+    fs::write(&file, "flash-size = \"8mb\"\n").expect("a file");
+    let file = file.to_str().expect("UTF-8");
+    for cluster in [["--cluster-enabled", "yes"], ["--cluster-seeds", "127.0.0.1"]] {
+        let error = |flags: &[&str], variables: &[(&str, &str)]| {
+            served(&[flags, &["--dir", disk.path()], &cluster].concat(), variables).err().unwrap_or_default()
+        };
+        assert!(error(&["--flash-size", "8mb"], &[]).contains(REFUSAL), "a flag");
+        assert!(error(&[], &[("LARDER_FLASH_SIZE", "8mb")]).contains(REFUSAL), "a variable");
+        assert!(error(&[file], &[]).contains(REFUSAL), "a file");
+        assert_eq!(error(&["--flash-size", "0"], &[]), "");
+    }
+    assert!(
+        refusal(&disk, "8mb", &["--cluster-enabled", "yes"])
+            .contains("remove flash-size, or run a single server")
+    );
+    assert!(!disk.file().exists());
 }

@@ -202,9 +202,6 @@ pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>
 pub(super) fn flash(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let stats = context.cx.hub.keyspace.flash_stats();
     text.field("flash_enabled", u8::from(stats.is_some()));
-    if context.cx.hub.keyspace.may_have_stubs() {
-        text.field("flash_lost_copies", context.cx.hub.keyspace.lost_copies());
-    }
     let Some(stats) = stats else { return };
     let disk = &stats.disk;
     let state = match disk.trouble {
@@ -217,7 +214,7 @@ pub(super) fn flash(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("flash_direct_io", u8::from(disk.is_direct));
     text.field("flash_size_bytes", disk.size_bytes);
     text.field("flash_used_bytes", stats.stubs.record_bytes);
-    text.field("flash_values", stats.stubs.disk_values());
+    text.field("flash_values", stats.stubs.values);
     text.field("flash_stub_bytes", stats.stubs.memory_bytes);
     text.field("flash_buffer_bytes", stats.buffer_bytes);
     text.field("flash_hits", stats.hits);

@@ -21,7 +21,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::compression::CompressedValue;
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
-use larder_store::flash::cold::Cold;
+use larder_store::flash::stub::Cold;
 use larder_store::key::Key;
 use larder_store::memory::size_class::allocated_bytes;
 use larder_store::value::{Value, ValueType};

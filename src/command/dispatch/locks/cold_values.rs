@@ -1,11 +1,9 @@
 //! Brings the values that a request will read from the [flash tier](larder_store::flash) into memory, before its handler runs.
 //!
-//! All reads of a request start together, and the request is retried when they have ended. That run installs the values and calls
+//! All reads of a request start together, and the request is retried when they have ended. That run promotes the values and calls
 //! the handler under the same locks, so eviction cannot take them away in between. A key whose read fails is evicted.
 //!
 //! A command that cannot be retried waits with its locks instead, such as that of a script on a key which it has not declared.
-//!
-//! A replica installs nothing. It sends the client to the primary, whose install then brings the value to the replica, too.
 
 use std::sync::Arc;
 use std::task::{Wake, Waker};
@@ -21,7 +19,7 @@ use crate::core::spec::key_spec::{ACCESS, KeyFlags, RW};
 use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::growth::EVICTION_MIN_BYTES;
-use crate::dispatch::{acks, locks, route, wait};
+use crate::dispatch::{locks, wait};
 use larder_config::Config;
 use larder_hub::clients::{Client, signal};
 use larder_resp::args::Args;
@@ -72,13 +70,12 @@ fn for_each_read_key<'r>(spec: &Spec, args: Args<'r>, config: &Config, mut visit
     });
 }
 
-/// Installs the values that some requests will read. Their shards must be locked.
+/// Promotes the values that some requests will read. Their shards must be locked.
 ///
 /// # Errors
-/// The request is marked for a retry, must go to the primary, or must not wait on its shared link. Or the disk does not answer
-/// for a key that may not be evicted.
+/// The request is marked for a retry, or the disk does not answer for a key that may not be evicted.
 #[inline(never)]
-pub(crate) fn install<'r>(
+pub(crate) fn promote<'r>(
     cx: &mut Cx<'_>,
     requests: impl Iterator<Item = (&'static Command, Args<'r>)>,
 ) -> Result<(), Error> {
@@ -86,23 +83,20 @@ pub(crate) fn install<'r>(
     let bytes_max = cx.hub.keyspace.flash_read_bytes_max();
     let mut bytes = cx.worker.growth.estimated_bytes;
     let mut keys = SmallVec::<[Key<'r>; 4]>::new();
-    let mut is_copy = false;
     for (command, args) in requests {
         for_each_read_key(command.spec, args, cx.worker.config(), |name| {
             let key = cx.data.key(name);
-            let Some(db) = cx.data.existing_db(&key) else { return };
-            let Some(cold) = db.cold(&key, now_ms) else { return };
-            is_copy |= db.is_replica_key(&key);
             // The handler reads the values beyond the bound one by one, and they stay on the disk. So do those that
             // could not be evicted again, unless there is room for them.
-            if bytes < bytes_max && (!db.protects(&key) || cx.hub.keyspace.has_room_to_recall()) {
+            if let Some(db) = cx.data.existing_db(&key)
+                && let Some(cold) = db.cold(&key, now_ms)
+                && bytes < bytes_max
+                && (!db.protects(&key) || cx.hub.keyspace.has_room_to_promote())
+            {
                 bytes += cold.plain_bytes();
                 keys.push(key);
             }
         });
-    }
-    if is_copy {
-        return Err(redirect_to_primary(cx));
     }
     if keys.is_empty() {
         return Ok(());
@@ -110,10 +104,6 @@ pub(crate) fn install<'r>(
     // TOUCH can make a key hot without a read of its value.
     if keys.iter().any(|key| matches!(cx.data.locked.get(key.shard), Some(ShardLock::Shared(_)))) {
         locks::without_locks(cx, || ())?;
-        // After READONLY, the request is admitted again even if this node has become a replica in that moment.
-        if keys.iter().any(|key| cx.data.db(key).is_replica_key(key)) {
-            return Err(redirect_to_primary(cx));
-        }
     }
     let waker = waker_of(cx.session);
     let may_retry = may_retry(cx);
@@ -125,40 +115,19 @@ pub(crate) fn install<'r>(
         }
     }
     if unfinished > 0 && may_retry && reads.bytes() / HELD_REQUESTS_MAX <= bytes.max(bytes_max) {
-        if cx.hub.keyspace.is_flash_slow()
-            && let Some(link) = cx.session.link_mut().filter(|link| link.is_shared)
-        {
-            // The other clients of the link must not wait for this disk. The gateway repeats the request over a link that may.
-            return Err(link.record_busy(cx.slot));
-        }
         cx.session.awaits_store = true;
         cx.must_retry = true;
         return Err(NO_ANSWER);
     }
     cx.hub.keyspace.count_blocking_reads(unfinished);
-    let installed_bytes = bytes.saturating_sub(cx.worker.growth.estimated_bytes);
-    cx.hub.process.memory_headroom.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, installed_bytes);
+    let promoted_bytes = bytes.saturating_sub(cx.worker.growth.estimated_bytes);
+    cx.hub.process.memory_headroom.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, promoted_bytes);
     // The end of the request evicts for the values, also for small ones, because no write may follow.
     cx.worker.growth.estimated_bytes = bytes.max(EVICTION_MIN_BYTES);
     for key in &keys {
-        cx.data.db(key).install(key, now_ms, reads).map_err(|_| NO_ANSWER)?;
+        cx.data.db(key).promote(key, now_ms, reads).map_err(|_| NO_ANSWER)?;
     }
-    acks::record_install(cx, &keys);
     Ok(())
-}
-
-/// The error that sends a client from a replica to the primary, for this request only.
-#[cold]
-fn redirect_to_primary(cx: &mut Cx<'_>) -> Error {
-    let Some(slot) = cx.slot else { return Error::SlotNotServed };
-    let reason = route::not_served_here(cx.hub, cx.worker, cx.session, slot);
-    match locks::reject_or_retry(cx, reason) {
-        // After MOVED, a client would take its slot map for outdated, and fetch it again.
-        Error::Moved { line, .. } if cx.session.link().is_none() => {
-            Error::Custom(line.replacen("MOVED", "ASK", 1))
-        }
-        error => error,
-    }
 }
 
 /// Whether the connection can run the request again.
@@ -195,8 +164,8 @@ pub fn read_ahead<'r>(worker: &WorkerLocal, session: &mut Session, requests: imp
             let key = keyspace.map_of(session.db).key(name);
             if pending.reads.bytes() < keyspace.flash_read_bytes_max()
                 && let Some(shard) = keyspace.try_lock(key.shard)
-                && let Some(db) = shard.existing_db(session.db).filter(|db| !db.is_replica_key(&key))
-                && let Some(cold) = db.cold(&key, worker.state.now_ms)
+                && let Some(cold) =
+                    shard.existing_db(session.db).and_then(|db| db.cold(&key, worker.state.now_ms))
             {
                 pending.reads.start(cold, &waker);
             }

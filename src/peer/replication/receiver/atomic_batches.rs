@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use crate::replication::changesets;
 use crate::slots::claim::Claim;
 use crate::slots::ownership::SlotOwnership;
-use crate::task_yield::{FlashAllowance, run_blocking, wait_for_shards, wait_for_training, yield_to_others};
+use crate::task_yield::{run_blocking, wait_for_shards, wait_for_training, yield_to_others};
 use crate::transport::threads::{NodeThreads, task_result};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
@@ -62,7 +62,6 @@ pub(super) struct Applier {
     pub hub: Arc<Hub>,
     pub ownership: Arc<SlotOwnership>,
     pub primary: NodeId,
-    pub flash_allowance: Arc<FlashAllowance>,
 }
 
 impl Applier {
@@ -134,7 +133,7 @@ impl Applier {
         let mut incoming = IncomingSlots::of_hidden(slots.iter());
         incoming.set_clock_offset(batch.sent_ms, batch.received_ms);
         let shards = keyspace.shard_map().shards_of(slots.iter());
-        self.wait_for_room().await;
+        wait_for_training(keyspace).await;
         wait_for_shards(keyspace, shards).await;
         let is_split = batch.chunks.len() > 1;
         let mut in_steps = None;
@@ -158,7 +157,7 @@ impl Applier {
             }
             let mut records = Bytes::from(records);
             while !records.is_empty() {
-                self.wait_for_room().await;
+                wait_for_training(keyspace).await;
                 let done = self.apply_step(&mut incoming, &records).await.map_err(BatchError::Apply)?;
                 records.advance(done.min(records.len()));
                 if pace.step().await {
@@ -167,12 +166,6 @@ impl Applier {
             }
         }
         Ok(incoming.take_lost_keys())
-    }
-
-    /// Waits while the next records would cost values that a training or the flash tier is about to save.
-    async fn wait_for_room(&self) {
-        wait_for_training(&self.hub.keyspace).await;
-        self.flash_allowance.wait(&self.hub).await;
     }
 
     /// Applies the first records, and returns their length. A long step runs on another thread.

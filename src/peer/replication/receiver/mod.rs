@@ -30,7 +30,6 @@ use crate::rpc::client::RpcClient;
 use crate::rpc::message::{self, CopyRequest, RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
-use crate::task_yield::FlashAllowance;
 use crate::transport::frame::PeerHello;
 use crate::transport::peer_error::PeerError;
 use larder_base::lock::Mutex;
@@ -118,7 +117,6 @@ struct Copies {
     first_missing: u64,
     /// End of the requests for free memory, on the monotonic clock.
     pressure_until_ns: u64,
-    flash_allowance: Arc<FlashAllowance>,
 }
 
 /// Reason to end a stream; `None` if this node has lost keys.
@@ -534,12 +532,8 @@ impl ReplicaReceiver {
             }
             self.collect_batches(copies, message, &mut batches)?;
         }
-        let applier = Applier {
-            hub: Arc::clone(&self.hub),
-            ownership: Arc::clone(&self.ownership),
-            primary: from,
-            flash_allowance: Arc::clone(&copies.flash_allowance),
-        };
+        let applier =
+            Applier { hub: Arc::clone(&self.hub), ownership: Arc::clone(&self.ownership), primary: from };
         let mut result = Ok(());
         for outcome in applier.apply(self.rpc.pool().threads(), batches).await {
             // Each group has made progress of its own, which the next stream must not repeat.

@@ -132,7 +132,6 @@ impl ReplicaStreams {
         // Without a log, there is no position for which a write could wait.
         let is_lagging = state.streams.values().any(|(stream, _)| lags(stream)) && !state.logged.is_empty();
         self.hub.replication.set_lagging(is_lagging);
-        self.hub.replication.set_backlog_long(is_lagging && is_backlog_long);
     }
 
     /// For each shard of these slots, the changeset that has all changes until now; 0 for other shards.

@@ -54,7 +54,7 @@ use crate::gateway::account::Account;
 use crate::gateway::call::ReplyNotifier;
 use crate::gateway::context::GatewayContext;
 use crate::gateway::link::Caller;
-use crate::gateway::local::{LocalOutcome, run_locally};
+use crate::gateway::local::run_locally;
 use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::gateway::pipeline::fills::FillPoll;
 use crate::gateway::pool::{UpstreamPool, Watcher};
@@ -511,23 +511,17 @@ impl Pipeline {
         // A redirect is newer than the table of this node, so it holds even if that table names this node.
         let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
         if is_local && *kind == RequestKind::Ordinary {
-            match run_locally(context, proto, part, &self.notifier) {
-                LocalOutcome::Done(done) => {
-                    part.state = PartState::Done(done);
-                    return true;
-                }
-                LocalOutcome::Unserved => {
-                    // A script may hold the slot. The retry then takes a link to this node, on which it can wait for the
-                    // end of the script.
-                    if context.worker.hub.keyspace.has_reservations() {
-                        *kind = RequestKind::Script;
-                    }
-                    part.state = PartState::Unsent;
-                    return false;
-                }
-                // The read goes over a link to this same node. Later requests must wait, or they would overtake it.
-                LocalOutcome::AwaitsDisk => self.barrier = true,
+            if let Some(done) = run_locally(context, proto, part, &self.notifier) {
+                part.state = PartState::Done(done);
+                return true;
             }
+            // A script may hold the slot. The retry then takes a link to this node, on which it can wait for the end of
+            // the script.
+            if context.worker.hub.keyspace.has_reservations() {
+                *kind = RequestKind::Script;
+            }
+            part.state = PartState::Unsent;
+            return false;
         }
         let kind = *kind;
         let Some(address) = part.moved_to.take().or_else(|| member.map(|member| member.peer_address)) else {

@@ -70,8 +70,8 @@ impl Pipeline {
                     outcome => {
                         waits_for_script = matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy));
                         if waits_for_script {
-                            // A script holds the slot, or the disk is slow. The retry waits for that at the other node,
-                            // which it must not do on a shared upstream.
+                            // A script holds the slot. The retry waits for it at the other node, which it must not do
+                            // on a shared upstream.
                             request.kind = RequestKind::Script;
                         }
                         self.record_failure(request.kind, part, &outcome, now_ms);

@@ -37,15 +37,15 @@ use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 
 /// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each shard.
-pub(super) struct Replica {
-    pub(super) keyspace: Keyspace,
+struct Replica {
+    keyspace: Keyspace,
     incoming: IncomingSlots,
     next_changesets: Vec<Option<u64>>,
 }
 
 impl Replica {
     /// A replica that has received a copy. `log_slots` was called in the same moment.
-    pub(super) fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
+    fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
         send_all(&mut copy.export, &mut copy.incoming, primary, &copy.keyspace, now_ms);
         let log = |shard: usize| {
             let shard_map = primary.shard_map();
@@ -59,7 +59,7 @@ impl Replica {
     }
 
     /// Applies all changes until now. Returns the bytes of their records.
-    pub(super) fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
+    fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
         let mut bytes = 0;
         for shard in 0..primary.shards() {
             while let Some(number) = self.next_changesets[shard] {
@@ -94,7 +94,7 @@ impl Replica {
     }
 
     /// Checks that the replica has the keys of the primary. Expired ones do not count.
-    pub(super) fn compare(&self, primary: &Keyspace, now_ms: u64) {
+    fn compare(&self, primary: &Keyspace, now_ms: u64) {
         let live = |keyspace: &Keyspace| {
             let mut found: Entries = entries(keyspace, &migrating_slots());
             found.retain(|_, (_, expires_at_ms, _)| {
@@ -128,14 +128,14 @@ fn changes(changeset: &Arc<Changeset>) -> Vec<(LocalSlot, Vec<u8>)> {
 }
 
 /// A first copy in progress.
-pub(super) struct Copying {
+struct Copying {
     export: SlotExport,
-    pub(super) keyspace: Keyspace,
+    keyspace: Keyspace,
     incoming: IncomingSlots,
 }
 
 impl Copying {
-    pub(super) fn begin(primary: &Keyspace, seed: u64) -> Self {
+    fn begin(primary: &Keyspace, seed: u64) -> Self {
         let slots = migrating_slots();
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
         for &slot in &slots {
@@ -148,7 +148,7 @@ impl Copying {
         }
     }
 
-    pub(super) fn step(&mut self, primary: &Keyspace, now_ms: u64) {
+    fn step(&mut self, primary: &Keyspace, now_ms: u64) {
         let mut buffer = SendBuffer::default();
         self.export.scan_step(primary, now_ms, &mut buffer);
         self.export.dirty_keys_step(primary, now_ms, &mut buffer);

@@ -3,11 +3,9 @@
 pub(crate) mod large;
 mod log;
 mod random;
-mod spills;
 pub(crate) mod writes;
 
 use std::collections::HashMap;
-use std::task::{Poll, Waker};
 
 use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::{self, Metadata};
@@ -174,9 +172,7 @@ pub(crate) fn send_all(
 /// All records of a buffer.
 fn drain(buffer: &mut SendBuffer) -> Vec<u8> {
     let mut records = Vec::new();
-    while buffer.fill(&mut records, usize::MAX) {
-        assert_eq!(buffer.poll_cold(Waker::noop()), Poll::Ready(Ok(())), "these tiers read at once");
-    }
+    buffer.fill(&mut records, usize::MAX);
     records
 }
 

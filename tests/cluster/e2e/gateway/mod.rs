@@ -10,7 +10,6 @@ mod departed;
 mod failover;
 mod field_expiry;
 mod fills;
-mod flash;
 mod limits;
 mod order;
 mod replica_reads;
