@@ -48,10 +48,10 @@ const FLASH_BYTES: u64 = 64 << 20;
 
 type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
-/// All of the seeds in `tests/run nightly`, and otherwise their first half.
+/// All of the seeds with `LARDER_TEST_FULL=1`, and otherwise their first half.
 pub(super) fn half_or_all(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
-    let is_nightly = std::env::var_os("LARDER_TEST_NIGHTLY").is_some();
-    if is_nightly { seeds } else { seeds.start..seeds.start.midpoint(seeds.end) }
+    let is_full = std::env::var_os("LARDER_TEST_FULL").is_some();
+    if is_full { seeds } else { seeds.start..seeds.start.midpoint(seeds.end) }
 }
 
 /// Runs `test` for each seed, in a thread named after it.

@@ -614,7 +614,7 @@ fn random_faults(seed: u64) {
 
 #[test]
 fn random_faults_never_lead_to_two_clusters() {
-    let seeds = if std::env::var_os("LARDER_TEST_NIGHTLY").is_some() { 4_000 } else { 1_000 };
+    let seeds = if std::env::var_os("LARDER_TEST_FULL").is_some() { 4_000 } else { 1_000 };
     for seed in 0..seeds {
         let outcome = std::panic::catch_unwind(|| random_faults(seed));
         assert!(outcome.is_ok(), "seed {seed}");
