@@ -27,6 +27,7 @@ use crate::dispatch::locks::cold_values;
 use crate::dispatch::route;
 use crate::dispatch::{locks, run};
 use crate::scripting::flags::declares_no_writes;
+use larder_base::slot::slot_in;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_resp::args::Args;
@@ -239,7 +240,7 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) ->
 /// Runs the commands of a transaction under the locks of all its shards.
 fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
     cx.data.keeps_locks = true;
-    if cx.session.watch_broken() || has_expired_watched_key(cx) {
+    if cx.session.watch_broken() || has_outdated_watched_key(cx) {
         cx.reply.null_array();
         return Ok(());
     }
@@ -281,14 +282,15 @@ fn keep_pushes(cx: &mut Cx<'_>, mark: OutputMark) {
     }
 }
 
-/// Returns whether a watched key has expired since WATCH, even if it still exists.
-fn has_expired_watched_key(cx: &mut Cx<'_>) -> bool {
+/// Returns whether a watched key has expired since WATCH, even if it still exists, or its slot has left this node.
+fn has_outdated_watched_key(cx: &mut Cx<'_>) -> bool {
     let Cx { hub, data, session, now_ms, .. } = cx;
     session.watched.iter().any(|watched| {
         let key = hub.keyspace.map_of(watched.db).key(&watched.key);
         let db = data.db_by_number(&key, watched.db);
         let has_expired = db.peek(&key).is_some_and(|found| !db.is_fresh(found, *now_ms));
         has_expired && watched.existed
+            || hub.keyspace.slot_losses(slot_in(watched.db, &watched.key)) != watched.slot_losses
     })
 }
 
@@ -311,7 +313,8 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // Removes an expired key first, so that its removal does not count as a change.
         let existed = cx.data.find(&key).is_some();
         if cx.data.db(&key).observers_mut().watch(bytes, Arc::clone(&cx.session.watch_flag)) {
-            cx.session.watched.push(WatchedKey { db: number, key: bytes.into(), existed });
+            let slot_losses = cx.hub.keyspace.slot_losses(slot_in(number, bytes));
+            cx.session.watched.push(WatchedKey { db: number, key: bytes.into(), existed, slot_losses });
             cx.session.client.watched_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         }
     }

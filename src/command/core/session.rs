@@ -60,6 +60,8 @@ pub struct WatchedKey {
     pub key: Box<[u8]>,
     /// The key existed when WATCH ran. Its expiry then counts as a change.
     pub existed: bool,
+    /// How often the key's slot had left this node when WATCH ran. A further loss counts as a change.
+    pub slot_losses: u32,
 }
 
 /// Keys that CLIENT TRACKING remembers in default mode.

@@ -194,7 +194,9 @@ impl SlotOwnership {
         if !lost.is_empty() {
             // Other nodes will change these keys without this one noticing, so no watch or fill lease may outlast the
             // loss.
-            self.hub.keyspace.invalidate_watched(|slot| lost.contains(slot));
+            for slot in lost.iter() {
+                self.hub.keyspace.count_slot_loss(slot);
+            }
             self.hub.keyspace.forget_fill_leases(|slot| lost.contains(slot));
         }
         router.set_has_paused_slots(!state.paused.is_empty());

@@ -16,7 +16,7 @@
 pub mod guard;
 pub(crate) mod rounds;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -148,6 +148,8 @@ pub struct Keyspace {
     /// The task that waits for the next of these shards.
     pub(super) log_waker: Mutex<Option<Waker>>,
     copy_losses: Arc<AtomicU64>,
+    /// For each slot, [how often it has left this node](Keyspace::slot_losses). It is allocated at the first loss.
+    pub(super) slot_losses: OnceLock<Box<[AtomicU32]>>,
     /// Number of the slot that a snapshot has saved in part; `u16::MAX` for none.
     open_slot: AtomicU16,
     pub(super) pending_modified_keys: PendingModifiedKeys,
@@ -205,6 +207,7 @@ impl Keyspace {
             logged_shards: AtomicShardSet::default(),
             log_waker: Mutex::new(None),
             copy_losses,
+            slot_losses: OnceLock::new(),
             open_slot: AtomicU16::new(u16::MAX),
             pending_modified_keys: PendingModifiedKeys::default(),
         };

@@ -1,8 +1,10 @@
 //! The bound on the fill leases of all shards, and the observers of slots that leave this node.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use crate::keyspace::Keyspace;
 use crate::transfer::dirty_keys::MIGRATION_DB;
-use larder_base::slot::Slot;
+use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 
 /// Memory for the fill leases of a database, shared equally by the shards.
 const FILL_LEASES_BYTES_MAX: usize = 8 << 20;
@@ -33,15 +35,16 @@ impl Keyspace {
         }
     }
 
-    /// Invalidates WATCH for the keys of slots that leave this node, since their later changes happen elsewhere.
-    pub fn invalidate_watched(&self, is_lost: impl Fn(Slot) -> bool) {
-        for number in 0..self.shards() {
-            if let Some(db) = self.lock(number).existing_db_mut(MIGRATION_DB)
-                && let Some(observers) = db.observers.get()
-            {
-                let shard_map = self.shard_map().of_shard(number);
-                observers.invalidate_watched(|key| is_lost(shard_map.slot_of(key)));
-            }
-        }
+    /// Counts that a slot leaves this node. Its later changes happen elsewhere, so that ends WATCH for its keys. `EXEC` compares
+    /// the counts, because the caller is the control thread, and clients decide how many keys are watched.
+    pub fn count_slot_loss(&self, slot: Slot) {
+        let losses =
+            self.slot_losses.get_or_init(|| (0..ALL_SLOTS_COUNT).map(|_| AtomicU32::new(0)).collect());
+        losses[usize::from(slot.number())].fetch_add(1, Ordering::Release);
+    }
+
+    /// How often a slot has left this node.
+    pub fn slot_losses(&self, slot: Slot) -> u32 {
+        self.slot_losses.get().map_or(0, |losses| losses[usize::from(slot.number())].load(Ordering::Acquire))
     }
 }

@@ -221,7 +221,7 @@ fn watches_fill_leases_and_cached_keys_end_with_the_slot_of_their_database() {
     let mut reader = owner.select(1).hello3();
     reader.check_all("CLIENT TRACKING ON => OK\nEXISTS cached => 0");
     let is_lost = |other| other == slot(1);
-    hub.keyspace.invalidate_watched(is_lost);
+    hub.keyspace.count_slot_loss(slot(1));
     hub.keyspace.forget_fill_leases(is_lost);
     let mut progress = SlotLoss::default();
     while hub.invalidate_lost_slots(is_lost, &mut progress) {}
