@@ -123,20 +123,22 @@ impl Deserializer<'static> for &mut Maker {
     }
 
     fn deserialize_tuple<V: Visitor<'static>>(self, left: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Elements { maker: self, left })
+        visitor.visit_seq(Elements { maker: self, left, restart_at: None })
     }
 
     fn deserialize_map<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_map(Elements { maker: self, left: 1 })
+        visitor.visit_map(Elements { maker: self, left: 1, restart_at: None })
     }
 
     fn deserialize_struct<V: Visitor<'static>>(
         self,
-        _: &str,
+        name: &str,
         fields: &[&str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.deserialize_tuple(fields.len(), visitor)
+        // openraft refuses a membership unless its voter, in the first field, is also its node, in the second.
+        let restart_at = (name == "Membership").then_some(self.fields);
+        visitor.visit_seq(Elements { maker: self, left: fields.len(), restart_at })
     }
 
     fn deserialize_enum<V: Visitor<'static>>(
@@ -163,6 +165,8 @@ impl Deserializer<'static> for &mut Maker {
 struct Elements<'a> {
     maker: &'a mut Maker,
     left: usize,
+    /// If set, the numbers of each element start after this one.
+    restart_at: Option<u8>,
 }
 
 impl SeqAccess<'static> for Elements<'_> {
@@ -171,6 +175,9 @@ impl SeqAccess<'static> for Elements<'_> {
     fn next_element_seed<S: DeserializeSeed<'static>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
+        if let Some(number) = self.restart_at {
+            self.maker.fields = number;
+        }
         seed.deserialize(&mut *self.maker).map(Some)
     }
 }
