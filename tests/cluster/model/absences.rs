@@ -353,7 +353,14 @@ impl Absences {
             is_silent.then_some(NewAbsence { id, joined_at, state: membership, since_ms: 0, wait_s })
         };
         let absences = nodes.iter().map(absence).collect::<Option<_>>()?;
-        state.apply(&TableChange::SetAbsent(absences))
+        let mut table = SlotTable::clone(&state.table.0);
+        table.apply(&TableChange::SetAbsent(absences)).ok()?;
+        // Even then the member has announced its restart, by which the check knows that it holds a snapshot.
+        for node in nodes {
+            table.members[*node].state = state.member(*node).state;
+        }
+        state.set_table(table);
+        Some(())
     }
 
     /// Executes an action; `None` if it is not possible.
