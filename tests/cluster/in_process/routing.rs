@@ -56,8 +56,8 @@ struct Node {
 }
 
 impl Node {
-    fn new() -> Self {
-        let config = Config { cluster_enabled: true, shards: 2, ..Config::default() };
+    fn new(config: Config) -> Self {
+        let config = Config { cluster_enabled: true, shards: 2, ..config };
         let hub = app::build(Arc::new(ConfigStore::new(compression::configure(config), None)));
         let table = bootstrapped_table((1..=3).map(member).collect());
         let client = client_of(&hub);
@@ -67,7 +67,11 @@ impl Node {
 
     /// A node that serves its slots under a lease.
     fn serving() -> Self {
-        let node = Self::new();
+        Self::serving_with(Config::default())
+    }
+
+    fn serving_with(config: Config) -> Self {
+        let node = Self::new(config);
         let view = Arc::new(RoutingView::new(Arc::new(node.table.clone()), member(1).id));
         let routes = &node.hub.cluster.router;
         routes.install_view(Arc::clone(&view));
@@ -211,7 +215,7 @@ fn commands_fail_at_once_while_an_outage_outlasts_the_hold() {
 
 #[test]
 fn a_slot_without_an_owner_returns_clusterdown() {
-    let mut node = Node::new();
+    let mut node = Node::new(Config::default());
     node.hub.cluster.router.extend_lease(u64::MAX);
     node.assert_reply(&["GET", "k"], "-CLUSTERDOWN Hash slot not served\r\n");
 }
@@ -373,9 +377,9 @@ fn try_in_gap<W: AsRef<[u8]>>(
 
 #[test]
 fn a_write_checks_slot_ownership_again_after_eviction() {
-    let mut node = Node::serving();
     // A write that waits for a dictionary has no reply either, which would hide the cause that this test looks for.
-    node.assert_reply(&["CONFIG", "SET", "maxmemory", "8mb", "compression", "no"], "+OK\r\n");
+    let mut node = Node::serving_with(compression::with(Config::default(), compression::NEVER));
+    node.assert_reply(&["CONFIG", "SET", "maxmemory", "8mb"], "+OK\r\n");
     let mine = node.key_of(1);
     let shard = |key: &str| node.hub.keyspace.shard_map().key(key.as_bytes()).shard;
     let own = shard(&mine);
