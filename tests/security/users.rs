@@ -25,6 +25,21 @@ fn with_ann(rules: &str) -> (Server, Client, Client) {
     (server, admin, ann)
 }
 
+/// Files and the slot table keep a user as one line, and a user whose line is invalid cannot log in.
+#[test]
+fn a_user_cannot_grow_beyond_the_rules_of_one_line() {
+    let patterns = |sign: &str, count: usize| -> String {
+        (0..count).map(|number| format!(" {sign}{number}")).collect()
+    };
+    let (_server, mut admin, mut ann) = with_ann(&format!("+@all{}", patterns("~", 3000)));
+    let before = admin.line("ACL GETUSER ann");
+    for rules in [patterns("&", 1200), patterns(">", 1200), format!(" (+get{})", patterns("~", 1200))] {
+        admin.check(&format!("ACL SETUSER ann{rules}"), "-ERR The user has too many rules");
+    }
+    assert_eq!(admin.line("ACL GETUSER ann"), before);
+    ann.check("GET 2999", "nil");
+}
+
 #[test]
 fn commands_keys_and_channels_need_permissions() {
     let (_server, mut admin, mut ann) = with_ann(

@@ -7,7 +7,7 @@ use larder_config::choices::InitialChannels;
 use larder_config::secret::HIDDEN;
 use larder_hub::security::user::{Selector, User, password_hash, permission};
 
-/// Rules of one command or line. It also bounds the passwords, the selectors and each list of a selector.
+/// Words of one command, and of the text form of a user. It also bounds each list of a user while rules are applied.
 const RULES_MAX: usize = 4096;
 /// Longest user name.
 const NAME_MAX_BYTES: usize = 256;
@@ -42,7 +42,7 @@ fn is_word(text: &str) -> bool {
 /// Applies rules to a copy of a user, or to a new user. New and reset users and new selectors begin with `initial`.
 ///
 /// # Errors
-/// The first invalid rule with the reason.
+/// The first invalid rule with the reason, or the user would have too many rules.
 pub fn apply<'a>(
     name: &str,
     before: Option<&User>,
@@ -64,6 +64,10 @@ fn apply_all<'a>(
         let shown = || String::from_utf8_lossy(visible(&rule)).into_owned();
         apply_to_user(&mut user, &rule, initial)
             .map_err(|why| AclError(format!("Error in ACL SETUSER modifier '{}': {why}", shown())))?;
+    }
+    // Files and the slot table keep the text form, which must be valid when it is read again.
+    if user.to_string().split_whitespace().count() > RULES_MAX {
+        return Err(AclError(TOO_MANY.to_owned()));
     }
     Ok(user)
 }
