@@ -2,17 +2,16 @@
 //!
 //! ```text
 //! clock    wall, monotonic and boot time     num/         integers and doubles as Redis formats them
-//! rng      seedable random numbers           buffer       fast work on byte buffers
-//! lock     mutexes without poisoning         text         numbers and names for people
-//! slot     hash tag, CRC16, hash slot        glob         patterns of KEYS, SCAN and PSUBSCRIBE
-//! limits   shared fixed bounds               version      versions of Redis and Larder
-//! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
-//! format   levels of the cluster's formats   file         creates files with safe modes
-//! rules/   options for keys with a prefix    os/          all that differs between Linux and macOS
+//! rng      seedable random numbers           text         numbers and names for people
+//! lock     mutexes without poisoning         glob         patterns of KEYS, SCAN and PSUBSCRIBE
+//! slot     hash tag, CRC16, hash slot        version      versions of Redis and Larder
+//! limits   shared fixed bounds               cpu_yield    cooperative yielding during long work
+//! crc64    checksum of DUMP and RDB files    file         creates files with safe modes
+//! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
+//! rules/   options for keys with a prefix
 //! ```
 #![warn(unreachable_pub)]
 
-pub mod buffer;
 pub mod clock;
 pub mod cpu_yield;
 pub mod crc64;

@@ -1,7 +1,6 @@
 //! The operator's view of a running server: the HTTP port, the live page, the overview with its advice, and the metrics.
 //!
-//! It reads the state of the other crates, on threads of its own. It is compiled without optimization, so a loop over
-//! many keys or clients belongs in `hub`.
+//! It reads the state of the other crates, on threads of its own.
 //!
 //! - `http`: the port, and its rules for access
 //! - `page`: the files of the live page

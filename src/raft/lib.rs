@@ -6,7 +6,7 @@
 //! openraft.
 //!
 //! Public functions return boxed futures. The body of an `async fn` is compiled in the crate that awaits it, and all of
-//! openraft would be optimized there.
+//! openraft would be compiled there again.
 //!
 //! Invariants:
 //! - The state file contains each vote, log entry and snapshot before any other node learns of it.

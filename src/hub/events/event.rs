@@ -99,11 +99,7 @@ impl fmt::Display for Event {
 
 /// One bounded log from the events of several: each id once, the oldest first.
 pub fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
-    merge_numbered(events.enumerate().collect())
-}
-
-/// Not generic, so that it is optimized also for a caller that is not. The events of a large cluster are thousands.
-fn merge_numbered(mut events: Vec<(usize, &Event)>) -> Vec<Event> {
+    let mut events: Vec<(usize, &Event)> = events.enumerate().collect();
     // Several nodes record the same event. One that has missed a slot table has fewer details, so the longest text stays.
     events.sort_by_key(|(_, event)| (Reverse(event.text.len()), event.at_ms));
     let mut ids = HashSet::new();

@@ -4,8 +4,7 @@
 //! - [`model`]: the types of the overview
 //! - [`report`]: the part of one node, as it travels to the others
 //! - [`service`]: the way from a viewer to the overview, in steps that [`on_demand`] connects
-//! - [`keys`], [`clients`]: the parts of a report that visit thousands of keys or clients. They are here because `monitor`
-//!   is compiled without optimization.
+//! - [`keys`], [`clients`]: the parts of a report that visit thousands of keys or clients
 
 pub mod clients;
 pub mod keys;

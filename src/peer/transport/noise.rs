@@ -28,7 +28,6 @@ use super::frame::{fragments, greeting};
 use super::net::{self, PeerStream};
 use crate::transport::connections::SendBacklog;
 use crate::transport::peer_error::PeerError;
-use larder_base::buffer::resize_with_zeros;
 use larder_base::cpu_yield::yield_cpu;
 use larder_base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
 
@@ -410,7 +409,7 @@ impl FrameCipher {
         let length = plaintext.len() + TAG_BYTES;
         let at = output.len() + LENGTH_BYTES;
         output.extend_from_slice(&(length as u16).to_be_bytes());
-        resize_with_zeros(output, at + length);
+        output.resize(at + length, 0);
         self.noise
             .write_message(self.nonce, plaintext, &mut output[at..])
             .map_err(|_| PeerError::Malformed)?;
@@ -433,7 +432,7 @@ impl FrameCipher {
         }
         let Some(frame) = rest.get(..length) else { return Ok(None) };
         // With room for the tag, the frame is decrypted in place.
-        resize_with_zeros(plaintext, at + length);
+        plaintext.resize(at + length, 0);
         self.noise.read_message(self.nonce, frame, &mut plaintext[at..]).map_err(|_| PeerError::Tampered)?;
         plaintext.truncate(at + length - TAG_BYTES);
         self.nonce += 1;

@@ -5,8 +5,7 @@ use super::support::docker::{Engine, IMAGE, with_engine};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 
-/// Largest size of the image in bytes. The profiles `checks` and `release` leave many crates unoptimized, so their binaries are
-/// about half as large again as the published one.
+/// Largest size of the image in bytes. The program of the tests is a third larger than that of a release.
 const IMAGE_BYTES_MAX: u64 = BUSYBOX_BYTES + 42_000_000;
 const BUSYBOX_BYTES: u64 = 2_000_000;
 
