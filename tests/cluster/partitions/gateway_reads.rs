@@ -97,7 +97,7 @@ fn gateway(cluster: &Cluster, node: usize) -> SocketAddr {
 }
 
 /// Injects a fault until the cluster has gone on without the `victim`, and mends it. Returns the number of reads that
-/// replicas have answered for the other nodes.
+/// replicas have answered for the other nodes. A victim that stays alive is the node after the leader.
 fn inject(network: &Network, cluster: &mut Cluster, clients: &Clients, fault: Fault, victim: usize) -> f64 {
     let others: Vec<usize> = (1..NODES).map(|step| (victim + step) % NODES).collect();
     let replica_reads = |cluster: &Cluster| -> f64 {
@@ -106,7 +106,9 @@ fn inject(network: &Network, cluster: &mut Cluster, clients: &Clients, fault: Fa
     let before = replica_reads(cluster);
     match fault {
         Fault::OneWayCut => network.drop_frames(&[victim], &others[..1]),
-        Fault::Deaf => network.drop_frames(&others, &[victim]),
+        // The links are cut one after the other, and the leader's comes first. A node that still hears the leader would rightly
+        // remove its silent replica, and its own failure would then be a second one, which loses keys.
+        Fault::Deaf => network.drop_frames(&[others[1], others[0]], &[victim]),
         Fault::Kill => cluster.kill(victim),
     }
     // Only a failover, or the removal of a replica, lets these writes succeed.
