@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::memory::allocator::{self, PageRelease, set_page_release};
 use larder_base::lock::Mutex;
 use larder_base::os::{OS, OperatingSystem};
+use larder_store::compression::State;
 use larder_store::keyspace::Keyspace;
 
 /// Resident memory may exceed `maxmemory` by this part of it,
@@ -144,8 +145,9 @@ impl MemoryHeadroom {
         let client_bytes = needed_bytes
             .max(recent_bytes - recent_bytes.div_ceil(CLIENTS_RELEASE_DIVISOR))
             .min(client_reserve_bytes(u64::MAX, limit_bytes));
-        // This comes before the measurement, because the load may end in between.
+        // These come before the measurement, because the load or the training may end in between.
         let is_restoring = keyspace.is_restoring();
+        let is_training = keyspace.compression_stats().state == State::Training;
         let mut grown_bytes = self.grown_bytes();
         // No key must be evicted for freed pages. jemalloc may keep those of a load or a burst for seconds.
         if limit_bytes >= LIMIT_MIN_BYTES && grown_bytes > target_bytes(limit_bytes) {
@@ -166,6 +168,9 @@ impl MemoryHeadroom {
         let next_bytes = if is_restoring {
             // The buffers of the load are gone when a reserve would take effect.
             0
+        } else if is_training {
+            // So are those of a training.
+            before_bytes
         } else if keyspace.is_rebalanced() {
             reserved_bytes_after_rebalance(before_bytes, grown_bytes, limit_bytes)
         } else {
