@@ -124,12 +124,15 @@ fn purge_arena(arena: u32) -> tikv_jemalloc_ctl::Result<()> {
 mod tests {
     use tikv_jemalloc_ctl::{Access, AsName};
 
-    use super::{FREED_PAGES_MS, PageRelease, bytes, purge, report, set_page_release};
+    use super::{FREED_PAGES_MS, LATE_PAGES_MS, PageRelease, bytes, purge, report, set_page_release};
 
     #[test]
     fn jemalloc_answers() {
+        // A unit test need not have the program's settings, and jemalloc's own default equals `KEPT_PAGES_MS`.
+        let setting = "arena.0.dirty_decay_ms\0".name();
+        setting.write(LATE_PAGES_MS).expect("the first arena is there");
         set_page_release(PageRelease::Delayed);
-        let decay_ms: isize = "arena.0.dirty_decay_ms\0".name().read().expect("the first arena is there");
+        let decay_ms: isize = setting.read().expect("the first arena is there");
         assert!(decay_ms == FREED_PAGES_MS || std::env::var_os("MALLOC_CONF").is_some());
         purge().expect("purged");
         let now = bytes();
