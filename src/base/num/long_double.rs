@@ -94,8 +94,8 @@ fn with_binary_exponent(text: &str) -> Cow<'_, str> {
     if text.contains(['p', 'P']) { text.into() } else { format!("{text}p0").into() }
 }
 
-/// A decimal number with zeros for the digits after the first [`SIGNIFICANT_DIGITS_MAX`]. If any of those was not
-/// zero, a 1 precedes the zeros, so that a number above the middle between two values stays above it.
+/// Replaces the digits after the first [`SIGNIFICANT_DIGITS_MAX`] by zeros, to bound the time of parsing. If one of them was
+/// not zero, the first becomes a 1 (a sticky digit), so that a number just above a rounding tie still rounds up.
 fn with_bounded_digits(text: &str) -> Cow<'_, str> {
     if text.len() <= SIGNIFICANT_DIGITS_MAX {
         return text.into();

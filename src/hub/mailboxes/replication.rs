@@ -131,7 +131,7 @@ impl Replication {
         self.is_active.store(is_active || !self.detached.load().is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether a replica that counts is so far behind that unconditional SETs wait for their replicas, too.
+    /// Whether a replica whose acknowledgements are required lags so far that even unconditional SETs wait for them.
     #[inline]
     pub fn is_lagging(&self) -> bool {
         self.is_lagging.load(Ordering::Relaxed)

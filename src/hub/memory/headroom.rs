@@ -169,7 +169,7 @@ impl MemoryHeadroom {
             // The buffers of the load are gone when a reserve would take effect.
             0
         } else if is_training {
-            // So are those of a training.
+            // The buffers of a training are freed within seconds, so no key is evicted for them.
             before_bytes
         } else if keyspace.is_rebalanced() {
             reserved_bytes_after_rebalance(before_bytes, grown_bytes, limit_bytes)

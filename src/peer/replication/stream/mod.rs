@@ -87,7 +87,7 @@ struct SentMessage {
     /// On the monotonic clock.
     sent_ns: u64,
     bytes: usize,
-    /// Changesets that the replica has applied after this message: shards and numbers.
+    /// Pairs of a shard and a changeset number. The replica has applied these once it acknowledges this message.
     changesets: Vec<(u8, u64)>,
 }
 
