@@ -149,7 +149,15 @@ fn a_leader_resigns_in_favour_of_an_up_to_date_voter() {
         old.resign(&ids(&[0, 1, 2])).await.expect("there are others");
         let next = net.leader().await;
         assert_ne!(next.id(), old.id());
+        // A voter that has not answered for a while may be dead, although the others form a quorum.
+        net.partition(&[old.id()]);
+        tokio::time::sleep(TIMEOUT).await;
         next.confirm().await.expect("the node leads");
+        assert_eq!(next.resign(&[old.id()]).await, Err(ConsensusError::NoSuccessor));
+        // The paused clock passes only when all messages that are due have been handled.
+        net.heal();
+        tokio::time::sleep(2 * TIMEOUT).await;
+        assert_eq!(net.leader().await.id(), next.id());
         next.resign(&[old.id()]).await.expect("it is up to date");
         assert_eq!(net.leader().await.id(), old.id(), "only the named voters take over");
         let alone = Net::bootstrapped(51, 1, 1).await;
