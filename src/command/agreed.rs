@@ -2,7 +2,8 @@
 //! has them before it gets a lease; [`new_settings`](super::new_settings) installs them.
 //!
 //! A command derives its change from the settings of this node, proposes it, and is retried until the outcome is known.
-//! If another change came first, the command derives its own again. It replies when all reachable nodes have the result.
+//! It first waits for an earlier change of the same kind at this node. If a change at another node came first, the command
+//! derives its own again. It replies when all reachable nodes have the result.
 //!
 //! Each kind has a budget of its own, so the libraries of an application cannot keep an operator from changing users. The
 //! compare-and-set on the kind makes the check at this node exact.
@@ -14,7 +15,7 @@ use crate::core::context::Cx;
 use crate::core::session::Proposal;
 use larder_cluster::slot_table::ChangeError;
 use larder_cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
-use larder_hub::cluster::{AdminError, AdminOutcome, AdminRequest};
+use larder_hub::cluster::AdminError;
 use larder_resp::error::Error;
 
 /// The kind of the ACL users: rules by the name of the user, with hashes in place of passwords.
@@ -113,17 +114,27 @@ fn carry_out(
         }
     } else if cx.session.pending_remote_view() == 0 {
         // The requests that a gateway has forwarded before this one have run with the old settings by now.
-        cx.session.login.proposal = Some(Box::new(propose(cx, kind, plan)?));
+        cx.session.login.proposal = propose(cx, kind, plan)?.map(Box::new);
     }
     cx.must_retry = true;
     Ok(None)
 }
 
+/// Returns `None` if the command must wait for an earlier change of its kind.
 fn propose(
     cx: &mut Cx<'_>,
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
-) -> Result<Proposal, Error> {
+) -> Result<Option<Proposal>, Error> {
+    let is_submitting = cx.hub.cluster.is_submitting(kind);
+    // All waiting commands fail together. Otherwise the last one would wait for the timeouts of all others.
+    let without_leader = cx.hub.cluster.submissions_without_leader();
+    if *cx.session.login.submissions_without_leader.get_or_insert(without_leader) != without_leader {
+        return Err(refusal(kind, AdminError::NoLeader));
+    }
+    if is_submitting {
+        return Ok(None);
+    }
     // Settings are installed before their table, so the plan sees those of this table or of a later one.
     let view = cx.hub.cluster.router.view();
     if !view.table.cluster.is_bootstrapped() {
@@ -143,13 +154,12 @@ fn propose(
             format_args!("they must not exceed {} KiB; remove some first", budget_bytes / 1024),
         ));
     }
-    let outcome = cx.hub.cluster.request(AdminRequest::SetSettings(Arc::new(changes))).map_err(Error::err)?;
-    Ok(Proposal {
-        outcome: AdminOutcome(outcome),
-        entries: planned,
-        command: cx.command.id,
-        is_audited: false,
-    })
+    let Some(outcome) = cx.hub.cluster.begin_submission(changes).map_err(Error::err)? else {
+        // A command at another worker was quicker.
+        return Ok(None);
+    };
+    cx.session.login.submissions_without_leader = None;
+    Ok(Some(Proposal { outcome, entries: planned, command: cx.command.id, is_audited: false }))
 }
 
 fn refusal(kind: &str, why: impl Display) -> Error {

@@ -13,6 +13,7 @@ mod rotation;
 mod sandbox;
 mod scripts;
 mod secrets;
+mod settings;
 #[path = "../support/mod.rs"]
 mod support;
 mod tls;

@@ -63,10 +63,6 @@ impl SlotTable {
     pub(super) fn set_settings(&mut self, changes: &SettingChanges) -> Result<(), ChangeError> {
         let present = self.settings_of(&changes.kind);
         let changed = self.changed_settings(changes);
-        let others = self.settings.iter().filter(|(kind, _)| **kind != changes.kind);
-        if changed.bytes() + others.map(|(_, other)| other.bytes()).sum::<usize>() > SETTINGS_MAX_BYTES {
-            return Err(ChangeError::SettingsTooLarge);
-        }
         // A proposal is repeated if its outcome is unknown.
         let is_repeated = changed == *present && !changes.entries.is_empty();
         if changes.known != present.version && !is_repeated {
@@ -74,6 +70,11 @@ impl SlotTable {
         }
         if changed == *present {
             return Err(ChangeError::NoChange);
+        }
+        // This comes last, because an outdated change may fit once it is derived again.
+        let others = self.settings.iter().filter(|(kind, _)| **kind != changes.kind);
+        if changed.bytes() + others.map(|(_, other)| other.bytes()).sum::<usize>() > SETTINGS_MAX_BYTES {
+            return Err(ChangeError::SettingsTooLarge);
         }
         let changed = AgreedSettings { version: self.version + 1, ..changed };
         self.settings.insert(changes.kind.clone(), Arc::new(changed));
@@ -100,6 +101,7 @@ mod tests {
         assert_eq!(table.apply(&set("users", Some("off"), 0)), Err(ChangeError::Outdated));
         let large = "x".repeat(SETTINGS_MAX_BYTES);
         assert_eq!(table.apply(&set("users", Some(&large), version)), Err(ChangeError::SettingsTooLarge));
+        assert_eq!(table.apply(&set("users", Some(&large), 0)), Err(ChangeError::Outdated));
         let users = table.settings_of("users");
         assert_eq!((users.version, &*users.entries["ann"]), (version, &b"on"[..]));
     }

@@ -164,6 +164,8 @@ pub struct Login {
     /// Unix time before which AUTH waits.
     pub next_attempt_ms: u64,
     pub proposal: Option<Box<Proposal>>,
+    /// While a command waits for the change of another: the node's submissions without a leader when the wait began.
+    pub submissions_without_leader: Option<u64>,
 }
 
 /// Where the requests of a session come from.
@@ -310,6 +312,7 @@ impl Session {
     /// Forgets the proposal or the purge of a request that has failed, so that no later request takes its outcome.
     pub(crate) fn abandon_request(&mut self) {
         self.login.proposal = None;
+        self.login.submissions_without_leader = None;
         self.purge = None;
     }
 

@@ -5,7 +5,7 @@
 //!
 //! - `counters`: the counters of the cluster and of the gateway
 //! - `forecast`: the inputs of the forecast for a drain or a stop
-//! - `settings`: the way from a new slot table to the settings that all nodes share
+//! - `settings`: the submission and the installation of the settings that all nodes share
 //! - `sentinel`: the gateway that the Sentinel port names as the master
 //! - `links`: the gateway's links, on their way to the workers
 //! - `outages`: the nodes for which the gateway has just waited without an answer
@@ -30,6 +30,7 @@ use crate::clients::{Client, signal};
 use crate::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::cluster::links::GatewayLinks;
 use crate::cluster::outages::Outages;
+use crate::cluster::settings::Submissions;
 use crate::cluster::witnesses::Witnesses;
 use crate::stats::histogram::{Distribution, Histogram};
 use larder_base::limits::ADMIN_REQUESTS_MAX;
@@ -176,7 +177,7 @@ pub enum AdminRequest {
     SetReplicas(u8),
     /// Makes a member the target of the database with this slot.
     MoveDatabase { slot: Slot, to: NodeId },
-    /// Changes agreed settings. The node has the result when the request ends.
+    /// Changes agreed settings; see [`ClusterHandle::begin_submission`]. The node has the result when the request ends.
     SetSettings(Arc<SettingChanges>),
 }
 
@@ -269,11 +270,12 @@ pub struct ClusterHandle {
     pause_times: Mutex<Histogram>,
     status: RwLock<Arc<NodeStatus>>,
     rebalance: Mutex<Option<Rebalance>>,
-    /// Clients whose command waits for a paused slot, by id.
+    /// Clients whose command waits for a paused slot or for a submission, by id.
     clients_awaiting_slots: Mutex<HashMap<u64, Arc<Client>>>,
     /// Unused databases for which commands wait.
     requested_placements: Mutex<SlotSet>,
     placement_requested: Notify,
+    submissions: Mutex<Submissions>,
     request_sender: mpsc::Sender<PendingAdminRequest>,
     request_receiver: Mutex<Option<mpsc::Receiver<PendingAdminRequest>>>,
 }
@@ -297,6 +299,7 @@ impl ClusterHandle {
             clients_awaiting_slots: Mutex::default(),
             requested_placements: Mutex::default(),
             placement_requested: Notify::new(),
+            submissions: Mutex::default(),
             request_sender,
             request_receiver: Mutex::new(Some(request_receiver)),
         }
@@ -363,7 +366,7 @@ impl ClusterHandle {
         self.clients_awaiting_slots.lock().remove(&client.id);
     }
 
-    /// Wakes all clients that wait for a paused slot.
+    /// Wakes all clients that wait for a paused slot or for a submission.
     pub fn wake_waiting_clients(&self) {
         for (_, client) in std::mem::take(&mut *self.clients_awaiting_slots.lock()) {
             client.signal(signal::RESUME);

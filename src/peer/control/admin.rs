@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 
 use crate::control::{databases, departure, recovery};
 use crate::node::Node;
@@ -14,10 +14,8 @@ use larder_hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
 
 /// Performs each request in a task of its own, as a drain takes long and can be cancelled.
 pub(crate) async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingAdminRequest>) {
-    let queue = Arc::new(SettingsQueue::default());
     while let Some((request, outcome)) = requests.recv().await {
         let node = Arc::clone(&node);
-        let queue = Arc::clone(&queue);
         tokio::spawn(async move {
             let result = match request.clone() {
                 AdminRequest::Drain(id) => departure::drain(&node, id.unwrap_or(node.id())).await,
@@ -29,7 +27,7 @@ pub(crate) async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<P
                 AdminRequest::Recover => recovery::recover(&node).await,
                 AdminRequest::SetReplicas(replicas) => set_replicas(&node, replicas).await,
                 AdminRequest::MoveDatabase { slot, to } => databases::move_to(&node, slot, to).await,
-                AdminRequest::SetSettings(changes) => set_settings(&node, &queue, &changes).await,
+                AdminRequest::SetSettings(changes) => set_settings(&node, &changes).await,
             };
             // If the client has not waited for the outcome, the log and CLUSTER INFO report a failure.
             if let Err(Err(error)) = outcome.send(result) {
@@ -48,49 +46,17 @@ async fn set_replicas(node: &Node, replicas: u8) -> Result<(), AdminError> {
     }
 }
 
-/// Lets a node submit one change of settings at a time. However many clients send large ones, a heartbeat or a lease
-/// request then waits for at most one of them, on the control thread and on the connection to the leader.
-#[derive(Default)]
-struct SettingsQueue {
-    /// Locked during a submission. It has the time at which a submission has last found no leader.
-    no_leader_at_ns: Mutex<u64>,
-}
-
-impl SettingsQueue {
-    /// Submits the changes after the earlier ones, and waits for the table that has them.
-    async fn submit(&self, node: &Node, changes: &SettingChanges) -> Result<(), SubmitError> {
-        let arrived_ns = node.clock().boot_ns();
-        let mut no_leader_at_ns = self.no_leader_at_ns.lock().await;
-        // Otherwise the last of many requests would wait for the timeouts of all others.
-        if *no_leader_at_ns > arrived_ns {
-            return Err(SubmitError::NoLeader);
-        }
-        if is_outdated(node, changes) {
-            return Err(SubmitError::Rejected(ChangeError::Outdated));
-        }
-        let result = node.tables().submit(TableChange::SetSettings(changes.clone())).await;
-        if result == Err(SubmitError::NoLeader) {
-            *no_leader_at_ns = node.clock().boot_ns();
-        }
-        node.tables().wait_for_version(result?).await;
-        Ok(())
-    }
-}
-
-/// Whether this node has later settings than those from which the changes were derived.
-fn is_outdated(node: &Node, changes: &SettingChanges) -> bool {
-    node.ownership().table().settings_of(&changes.kind).version > changes.known
-}
-
 /// Changes agreed settings. Unless no leader answers, this node then has a table from after the decision.
 /// After a success, so have all members that answer: the client may use any of them next.
-async fn set_settings(
-    node: &Node,
-    queue: &SettingsQueue,
-    changes: &SettingChanges,
-) -> Result<(), AdminError> {
-    match queue.submit(node, changes).await {
-        Ok(()) => {}
+async fn set_settings(node: &Node, changes: &SettingChanges) -> Result<(), AdminError> {
+    let result = node.tables().submit(TableChange::SetSettings(changes.clone())).await;
+    // The next change of this kind is derived from the table that has this one.
+    if let Ok(version) = result {
+        node.tables().wait_for_version(version).await;
+    }
+    node.hub().cluster.end_submission(&changes.kind, result != Err(SubmitError::NoLeader));
+    match result {
+        Ok(_) => {}
         Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
         Err(SubmitError::Rejected(error)) => {
             node.tables().refresh().await;
