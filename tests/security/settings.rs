@@ -1,7 +1,10 @@
 //! Many clients change the agreed settings of a cluster at once.
 
+use std::time::{Duration, Instant};
+
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
+use crate::support::nightly::assert_at_least;
 
 /// Far more than the queue for an operator's requests holds.
 const CLIENTS: usize = 100;
@@ -53,6 +56,23 @@ fn a_burst_of_changes_is_applied_and_leaves_room_for_an_operator() {
 }
 
 #[test]
+fn a_node_leaves_other_nodes_time_between_its_changes() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.wait_ok();
+    let mut clients = shop_clients(&cluster, cluster.leader());
+
+    let began = Instant::now();
+    for (number, client) in clients.iter_mut().enumerate() {
+        load_library(client, number);
+    }
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.expect(&format!("\"l{number}\""));
+    }
+    let pauses = Duration::from_millis(20) * (CLIENTS as u32 - 1);
+    assert_at_least("the changes", began.elapsed(), pauses);
+}
+
+#[test]
 fn changes_that_wait_fail_together_without_a_leader() {
     let cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
@@ -67,7 +87,7 @@ fn changes_that_wait_fail_together_without_a_leader() {
     for (number, client) in clients.iter_mut().enumerate() {
         load_library(client, number);
     }
-    // If they failed in turn, some reply would take longer than the harness waits: the clients are read in reverse.
+    // If they failed in turn, the last client's reply would come later than the harness waits.
     for client in clients.iter_mut().rev() {
         let reply = client.reply().to_string();
         assert!(reply.contains("no leader responded"), "{reply}");

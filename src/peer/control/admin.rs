@@ -2,8 +2,10 @@
 //! shutdowns and changes of settings.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 
 use crate::control::{databases, departure, recovery};
 use crate::node::Node;
@@ -11,6 +13,10 @@ use crate::table_client::SubmitError;
 use larder_cluster::slot_table::settings::SettingChanges;
 use larder_cluster::slot_table::{ChangeError, TableChange};
 use larder_hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
+
+/// Time from a node's change of settings to its next one of that kind. Without it, a busy node would outdate each change of
+/// another node before that reaches the leader.
+const SETTINGS_PAUSE: Duration = Duration::from_millis(20);
 
 /// Performs each request in a task of its own, as a drain takes long and can be cancelled.
 pub(crate) async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingAdminRequest>) {
@@ -34,6 +40,7 @@ pub(crate) async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<P
                 node.local().set_status_reason(format!("{request} failed: {error}"));
                 tracing::warn!("{request} failed: {error}");
             }
+            node.hub().cluster.wake_waiting_clients();
         });
     }
 }
@@ -48,17 +55,19 @@ async fn set_replicas(node: &Node, replicas: u8) -> Result<(), AdminError> {
 
 /// Changes agreed settings. Unless no leader answers, this node then has a table from after the decision.
 /// After a success, so have all members that answer: the client may use any of them next.
-async fn set_settings(node: &Node, changes: &SettingChanges) -> Result<(), AdminError> {
-    let result = node.tables().submit(TableChange::SetSettings(changes.clone())).await;
-    // The next change of this kind is derived from the table that has this one.
-    if let Ok(version) = result {
-        node.tables().wait_for_version(version).await;
-    }
-    node.hub().cluster.end_submission(&changes.kind, result != Err(SubmitError::NoLeader));
-    match result {
-        Ok(_) => {}
-        Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
+async fn set_settings(node: &Arc<Node>, changes: &SettingChanges) -> Result<(), AdminError> {
+    match node.tables().submit(TableChange::SetSettings(changes.clone())).await {
+        Ok(version) => {
+            // The next change of this kind is derived from the table that has this one.
+            node.tables().wait_for_version(version).await;
+            tokio::spawn(end_submission_after_pause(Arc::clone(node), changes.kind.clone()));
+        }
+        Err(SubmitError::NoLeader) => {
+            node.hub().cluster.end_submission(&changes.kind, false);
+            return Err(AdminError::NoLeader);
+        }
         Err(SubmitError::Rejected(error)) => {
+            node.hub().cluster.end_submission(&changes.kind, true);
             node.tables().refresh().await;
             if error != ChangeError::NoChange {
                 return Err(AdminError::Rejected(error));
@@ -67,6 +76,11 @@ async fn set_settings(node: &Node, changes: &SettingChanges) -> Result<(), Admin
     }
     node.tables().share().await;
     Ok(())
+}
+
+async fn end_submission_after_pause(node: Arc<Node>, kind: String) {
+    sleep(SETTINGS_PAUSE).await;
+    node.hub().cluster.end_submission(&kind, true);
 }
 
 impl From<SubmitError> for AdminError {
