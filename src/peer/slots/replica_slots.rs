@@ -178,9 +178,9 @@ impl SlotOwnership {
     /// copies that it will not need, and the primary tries again. After the [eviction delay](super::eviction_delay), any
     /// copy may displace keys.
     ///
-    /// Slots that this node has had before may do so at once. They have fitted then, so a full node that restarts gets
-    /// all its copies back. So may the slots that it should own, if they belong to its first share or their owner is about
-    /// to stop. Other slots move only to even out the shares after a node has left, and that node may return.
+    /// Slots of which this node still has a copy may do so at once, because they have fitted before. A copy that it has
+    /// discarded counts as new. The slots that it should own may do so, too, if they belong to its first share or their owner
+    /// is about to stop. Other slots move only to even out the shares after a node has left, and that node may return.
     ///
     /// A database may displace keys, too, up to a part of the memory: it may hold a queue, which is no cache.
     pub fn admits_copies(&self, slots: &SlotSet, growth_bytes: u64) -> bool {

@@ -11,6 +11,8 @@ const WRITING_MS: u64 = 2_000;
 const STOP_MS: u64 = 10_000;
 /// Longest time from the start of the processes until the cluster is healthy.
 const READY_MS: u64 = 15_000;
+/// Time for which a full node refuses new copies while no node is missing; see docs/reference/cluster.md.
+const EVICTION_DELAY_MS: u64 = 30_000;
 
 impl World {
     /// Three nodes with disks, to which clients have written.
@@ -49,7 +51,8 @@ impl World {
 
 /// Each of the seven subsets, with and without replicas, empty and full.
 pub fn any_nodes_restart_together_with_their_keys(seed: u64) {
-    let mut world = World::in_use(seed, case_of(seed, &[0, 1]), seed % 4 == 1 + seed / 14 % 2);
+    let is_full = seed % 4 == 1 + seed / 14 % 2;
+    let mut world = World::in_use(seed, case_of(seed, &[0, 1]), is_full);
     let subset = 1 + seed % 7;
     let numbers: Vec<usize> = (0..3).filter(|number| subset >> number & 1 != 0).collect();
     let owners = world.seen.newest().owners();
@@ -58,8 +61,11 @@ pub fn any_nodes_restart_together_with_their_keys(seed: u64) {
     world.pass(down_ms);
     start_all(&mut world);
     world.settle(READY_MS);
-    world
-        .wait(READY_MS, "all slots have their replicas", |world| world.seen.newest().under_replicated() == 0);
+    // A node that returns has no key of its own to evict at first. So a full one may drop copies, which then count as new.
+    let replicas_ms = if is_full { READY_MS + EVICTION_DELAY_MS } else { READY_MS };
+    world.wait(replicas_ms, "all slots have their replicas", |world| {
+        world.seen.newest().under_replicated() == 0
+    });
     world.assert_no_slot_lost();
     assert!(world.seen.newest().owners() == owners, "the nodes have other slots than before");
 }
