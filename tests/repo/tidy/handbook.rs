@@ -61,6 +61,17 @@ fn links_have_targets() {
     assert!(!has_target(FRONT_PAGE, "no/such/file") && !has_target(FRONT_PAGE, "#no-such-heading"));
 }
 
+/// Without its header row, a table is rendered as one paragraph.
+#[test]
+fn tables_have_headers() {
+    for page in all_pages() {
+        let text = read(&page);
+        for (above, line) in text.lines().zip(text.lines().skip(1)) {
+            assert!(!line.starts_with("|---") || above.starts_with('|'), "{page}: a table has no header");
+        }
+    }
+}
+
 #[test]
 fn the_map_of_the_sources_names_paths_that_exist() {
     let mut paths = code_spans(&read(ARCHITECTURE));
