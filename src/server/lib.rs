@@ -9,18 +9,15 @@
 //! - [`timer`]: the thread for periodic work, which lets idle workers sleep.
 //! - [`balance`]: moves busy connections from a loaded worker to an idle one.
 //! - [`connection`]: reads requests, executes them and writes replies.
-//! - [`gateway`]: forwards requests to other nodes, for clients without cluster support.
 //! - [`pubsub_delivery`]: delivers messages published on other nodes.
 //! - [`script_thread`]: runs long scripts.
 //! - [`replacement`]: replaces a worker's thread that a script holds.
 //! - [`threads`]: the threads and their end.
 //! - [`shutdown`]: signals, the final drain, and the end of all connections.
-//! - [`yield_task`]: cooperative yielding between tasks.
 #![warn(unreachable_pub)]
 
 mod balance;
 mod connection;
-mod gateway;
 pub mod net;
 mod pubsub_delivery;
 mod replacement;
@@ -29,7 +26,6 @@ pub mod shutdown;
 mod threads;
 mod timer;
 mod worker;
-mod yield_task;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};

@@ -25,7 +25,6 @@ use crate::balance::Balancer;
 use crate::connection::Connection;
 use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::connection::transfer::{ConnectionSlot, ConnectionTask};
-use crate::gateway;
 use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::stream::ClientStream;
 use crate::pubsub_delivery;
@@ -114,7 +113,9 @@ pub(crate) async fn serve(mut config: WorkerConfig) {
     if context.hub.cluster.is_enabled() {
         let context = Rc::clone(&context);
         let receives_invalidations = index == 0 && context.hub.config.load().gateway_port != 0;
-        spawn_local(async move { gateway::maintain(&context.upstreams, receives_invalidations).await });
+        spawn_local(
+            async move { larder_gateway::maintain(&context.upstreams, receives_invalidations).await },
+        );
     }
     let thread = &context.thread;
     thread.spawn_background(run_client_checks(Rc::clone(&context)));

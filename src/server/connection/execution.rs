@@ -11,12 +11,12 @@ use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exc
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::hold;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use crate::gateway::GatewayContext;
 use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Closing;
 use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, read_ahead};
+use larder_gateway::GatewayContext;
 use larder_resp::ahead::ScannedRequests;
 use larder_resp::args::Args;
 use larder_resp::long_input::LongInput;

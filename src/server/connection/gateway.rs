@@ -6,9 +6,9 @@ use std::task::{Context, Waker};
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::held::hold;
 use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
-use crate::gateway::{GatewayContext, Pipeline};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::RemoteBlockingCommand;
+use larder_gateway::{GatewayContext, Pipeline};
 use larder_hub::clients::flag;
 use larder_resp::reply::Reply;
 

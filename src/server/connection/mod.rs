@@ -51,18 +51,18 @@ use std::task::{Context, Poll, Waker, ready};
 use tokio::time::Sleep;
 use tracing::debug;
 
-use crate::gateway::Pipeline;
 use crate::net::listener::ListenerKind;
 use crate::net::stream::ClientStream;
-use crate::yield_task::yield_task;
 use larder_base::limits::{WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{GatewaySession, Origin, Session};
+use larder_gateway::Pipeline;
 use larder_hub::clients::{flag, signal};
 use larder_hub::events::action::Cause;
 use larder_hub::security::audit::AuditEvent;
+use larder_net::yield_task::yield_task;
 use larder_resp::reply::{Proto, Reply};
 
 use crate::connection::backpressure::Backpressure;

@@ -10,12 +10,12 @@ use bytes::Bytes;
 
 use crate::connection::batching::ReadBatch;
 use crate::connection::transfer::ConnectionSlot;
-use crate::gateway::UpstreamPool;
 use crate::replacement::WorkerThread;
 use crate::worker::WorkerConfig;
 use larder_base::limits::{READ_BYTES, UNSUBSCRIBE_BATCH};
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::subscriptions::Subscriptions;
+use larder_gateway::UpstreamPool;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::pubsub::forward::Scope;

@@ -24,13 +24,13 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use crate::connection::transfer::MovedConnection;
-use crate::net::link::LinkSocket;
 use crate::net::stream::AcceptedSocket;
 use crate::net::tls::TlsSocket;
 use crate::worker::WorkerHandle;
 use larder_base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX, GATEWAY_LINKS_MAX};
 use larder_config::Config;
 use larder_config::types::BindAddress;
+use larder_gateway::LinkSocket;
 use larder_hub::Hub;
 use larder_hub::clients::{Client, NewClient, flag};
 use larder_hub::cluster::links::Link;

@@ -11,9 +11,9 @@ use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::net::link::LinkSocket;
 use crate::net::tls::{TlsSocket, tolerate_abrupt_end};
 use larder_base::limits::CLOSE_DISCARD_MAX;
+use larder_gateway::LinkSocket;
 
 /// Accepted socket on its way to a worker; non-blocking.
 #[derive(Debug)]

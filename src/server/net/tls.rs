@@ -19,8 +19,8 @@ use tokio::time::sleep;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use crate::net::transport::Transport;
 use larder_base::clock::thread_cpu_ns;
+use larder_net::transport::Transport;
 
 /// Work on handshakes after which they pause. Timers are no finer than this.
 const HANDSHAKE_BURST_NS: u64 = 1_000_000;

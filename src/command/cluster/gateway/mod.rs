@@ -1,5 +1,5 @@
 //! Gateway: serves keys of all nodes to clients that know no cluster protocol. This module decides and plans;
-//! `server::gateway` owns the sockets.
+//! the crate `gateway` owns the sockets.
 //!
 //! - `admit` runs a command here if this node serves all its keys, at no extra cost.
 //! - `hold` decides how long a command waits if no node can execute it.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::gateway::account::PartReply;
-use crate::gateway::call::ReplyNotifier;
-use crate::gateway::context::GatewayContext;
-use crate::gateway::pending::RequestPart;
+use crate::account::PartReply;
+use crate::call::ReplyNotifier;
+use crate::context::GatewayContext;
+use crate::pending::RequestPart;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;

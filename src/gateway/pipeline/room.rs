@@ -1,9 +1,9 @@
 //! Backpressure: a request waits while its client or its upstreams have too much in flight.
 
 use super::{Pipeline, request_kind};
-use crate::gateway::context::GatewayContext;
-use crate::gateway::pending::RequestKind;
-use crate::gateway::upstream::UpstreamKey;
+use crate::context::GatewayContext;
+use crate::pending::RequestKind;
+use crate::upstream::UpstreamKey;
 use larder_base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES};
 use larder_cluster::routing::RoutingView;
 use larder_command::cluster::gateway::{GatewayPlan, PartTarget};

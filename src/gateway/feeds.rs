@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{interval, timeout};
 use tracing::debug;
 
-use crate::gateway::link::connect;
+use crate::link::connect;
 use larder_base::limits::{
     GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_TICK_MS,
 };

@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use crate::gateway::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
+use crate::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
 use larder_base::limits::{GATEWAY_REPLY_GUESS_BYTES, GATEWAY_REPLY_RESET_BYTES};
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 

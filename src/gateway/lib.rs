@@ -24,17 +24,19 @@
 //! - `retry`: the decision between a retry and an error.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
-//! - `link`, `upstream`, `reply_buffer`, `pool`: connections to other nodes.
+//! - `link`, `link_socket`, `upstream`, `reply_buffer`, `pool`: connections to other nodes.
 //! - `context`, `call`: access to the worker, and the result of a request.
 //! - `script_sync`: scripts that other nodes lack.
 //! - `feeds`: invalidations of other nodes, for clients that cache keys.
 //! - `transfer`: RENAME, COPY and MOVE between two slots.
+#![warn(unreachable_pub)]
 
 mod account;
 mod call;
 mod context;
 mod feeds;
 mod link;
+mod link_socket;
 mod local;
 mod pending;
 mod pipeline;
@@ -52,15 +54,16 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-pub(crate) use crate::gateway::context::GatewayContext;
-use crate::gateway::feeds::maintain_feeds;
-pub(crate) use crate::gateway::pipeline::Pipeline;
-pub(crate) use crate::gateway::pool::UpstreamPool;
+pub use crate::context::GatewayContext;
+use crate::feeds::maintain_feeds;
+pub use crate::link_socket::LinkSocket;
+pub use crate::pipeline::Pipeline;
+pub use crate::pool::UpstreamPool;
 use larder_base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
 
 /// Closes unused upstreams for as long as the worker runs. One worker of a node with a gateway also receives the
 /// invalidations of other nodes.
-pub(crate) async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
+pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
     if receives_invalidations {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }

@@ -18,12 +18,12 @@ use tokio::time::{sleep, timeout};
 
 use super::Pipeline;
 use super::fills::with_request;
-use crate::gateway::account::PartReply;
-use crate::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
-use crate::gateway::context::GatewayContext;
-use crate::gateway::pending::{PartState, RequestKind, RequestPart};
-use crate::gateway::pool::UpstreamPool;
-use crate::gateway::upstream::{Upstream, UpstreamKey};
+use crate::account::PartReply;
+use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::context::GatewayContext;
+use crate::pending::{PartState, RequestKind, RequestPart};
+use crate::pool::UpstreamPool;
+use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::limits::GATEWAY_RETRY_MS;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;

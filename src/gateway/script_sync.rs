@@ -4,8 +4,8 @@
 
 use std::rc::Rc;
 
-use crate::gateway::call::ReplyNotifier;
-use crate::gateway::upstream::{ScriptKey, Upstream};
+use crate::call::ReplyNotifier;
+use crate::upstream::{ScriptKey, Upstream};
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_command::core::registry;
 use larder_command::core::spec::rules::ScriptSource;

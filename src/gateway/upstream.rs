@@ -39,12 +39,11 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::spawn_local;
 use tracing::debug;
 
-use crate::gateway::account::PartReply;
-use crate::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
-use crate::gateway::link::{Caller, connect};
-use crate::gateway::reply_buffer::ReplyBuffer;
-use crate::net::link::LinkSocket;
-use crate::yield_task::yield_task;
+use crate::account::PartReply;
+use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::link::{Caller, connect};
+use crate::link_socket::LinkSocket;
+use crate::reply_buffer::ReplyBuffer;
 use larder_base::limits::{
     GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_RESPONSE_TIMEOUT_MS,
     GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS,
@@ -55,6 +54,7 @@ use larder_base::slot::Slot;
 use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
 use larder_hub::Hub;
 use larder_hub::scripting::cache::ScriptDigest;
+use larder_net::yield_task::yield_task;
 use larder_resp::args::OwnedArgs;
 use larder_resp::output::Output;
 use larder_resp::reply::Proto;

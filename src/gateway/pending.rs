@@ -6,11 +6,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use crate::gateway::account::{Account, Charge, PartReply};
-use crate::gateway::call::{ReplyNotifier, UpstreamCall};
-use crate::gateway::link::Caller;
-use crate::gateway::retry::check_hold;
-use crate::gateway::upstream::Upstream;
+use crate::account::{Account, Charge, PartReply};
+use crate::call::{ReplyNotifier, UpstreamCall};
+use crate::link::Caller;
+use crate::retry::check_hold;
+use crate::upstream::Upstream;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};

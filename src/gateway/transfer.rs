@@ -16,11 +16,11 @@ use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::gateway::account::{Charge, PartReply};
-use crate::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
-use crate::gateway::pool::{UpstreamPool, Watcher};
-use crate::gateway::retry::{LEAVING_HOLD_MS, REPLY_LOST, check_hold};
-use crate::gateway::upstream::{Upstream, UpstreamKey};
+use crate::account::{Charge, PartReply};
+use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::pool::{UpstreamPool, Watcher};
+use crate::retry::{LEAVING_HOLD_MS, REPLY_LOST, check_hold};
+use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{

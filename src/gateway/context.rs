@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
-use crate::gateway::pool::UpstreamPool;
+use crate::pool::UpstreamPool;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 
 /// Parts of the connection and its worker that the gateway needs.
-pub(crate) struct GatewayContext<'a> {
+pub struct GatewayContext<'a> {
     pub upstreams: &'a Rc<UpstreamPool>,
     pub worker: &'a mut WorkerLocal,
     pub session: &'a mut Session,

@@ -4,8 +4,8 @@
 //! owner since.
 
 use super::Pipeline;
-use crate::gateway::context::GatewayContext;
-use crate::gateway::pending::PendingRequest;
+use crate::context::GatewayContext;
+use crate::pending::PendingRequest;
 use larder_base::slot::SLOT_COUNT;
 use larder_command::core::session::{ForwardedWrites, Session};
 

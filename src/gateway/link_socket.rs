@@ -9,9 +9,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use crate::net::transport::Transport;
 use larder_base::limits::{GATEWAY_READ_BYTES, PEER_READ_BYTES};
 use larder_hub::cluster::links::{Link, LinkCipher};
+use larder_net::transport::Transport;
 
 /// An encrypted link to or from another node. Written bytes need a flush. Only reads notice a new cluster secret.
 pub struct LinkSocket {
@@ -46,7 +46,7 @@ impl LinkSocket {
     }
 
     /// Registers the socket with the reactor of this thread, or removes it from there.
-    pub(crate) fn set_registered(mut self: Box<Self>, is_registered: bool) -> io::Result<Box<Self>> {
+    pub fn set_registered(mut self: Box<Self>, is_registered: bool) -> io::Result<Box<Self>> {
         self.transport.set_registered(is_registered)?;
         Ok(self)
     }

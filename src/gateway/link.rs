@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::net::link::LinkSocket;
+use crate::link_socket::LinkSocket;
 use larder_cluster::slot_table::Member;
 use larder_command::core::link::LinkMessage;
 use larder_command::core::session::Session;

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use super::{Pipeline, WatchUpstream, encode, request_kind};
-use crate::gateway::account::Charge;
-use crate::gateway::context::GatewayContext;
-use crate::gateway::link::Caller;
-use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
-use crate::gateway::script_sync::sync_needed;
-use crate::gateway::upstream::{Purpose, UpstreamKey};
+use crate::account::Charge;
+use crate::context::GatewayContext;
+use crate::link::Caller;
+use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
+use crate::script_sync::sync_needed;
+use crate::upstream::{Purpose, UpstreamKey};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{PartTarget, RemoteBlockingCommand, record_reads};
 use larder_command::core::session::ReplyMode;
@@ -20,7 +20,7 @@ use larder_resp::reply::Reply;
 impl Pipeline {
     /// Continues a blocking command, a read under GUARD or an offloaded script on another node, after its slot has
     /// migrated there.
-    pub(crate) fn block_remotely(
+    pub fn block_remotely(
         &mut self,
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,

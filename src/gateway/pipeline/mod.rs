@@ -50,18 +50,18 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::{Sleep, sleep};
 
-use crate::gateway::account::Account;
-use crate::gateway::call::ReplyNotifier;
-use crate::gateway::context::GatewayContext;
-use crate::gateway::link::Caller;
-use crate::gateway::local::run_locally;
-use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::gateway::pipeline::fills::FillPoll;
-use crate::gateway::pool::{UpstreamPool, Watcher};
-use crate::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
-use crate::gateway::script_sync::sync_needed;
-use crate::gateway::transfer;
-use crate::gateway::upstream::{Upstream, UpstreamKey};
+use crate::account::Account;
+use crate::call::ReplyNotifier;
+use crate::context::GatewayContext;
+use crate::link::Caller;
+use crate::local::run_locally;
+use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::pipeline::fills::FillPoll;
+use crate::pool::{UpstreamPool, Watcher};
+use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
+use crate::script_sync::sync_needed;
+use crate::transfer;
+use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS};
 use larder_base::slot::Slot;
 use larder_cluster::routing::{RoutingView, VersionedView};
@@ -91,7 +91,7 @@ struct WatchUpstream {
 }
 
 /// Forwarded requests of one client. The module documentation has the invariants.
-pub(crate) struct Pipeline {
+pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     pending: VecDeque<PendingRequest>,
     /// Output after this position belongs behind the last pending request.
@@ -138,7 +138,7 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     /// Creates the pipeline of the connection whose task `waker` wakes.
-    pub(crate) fn new(waker: Waker, hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
+    pub fn new(waker: Waker, hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
         Self {
             notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
@@ -170,22 +170,22 @@ impl Pipeline {
     }
 
     /// Whether replies are pending.
-    pub(crate) fn has_pending(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
     /// Whether the client is blocked on another node.
-    pub(crate) fn is_blocked(&self) -> bool {
+    pub fn is_blocked(&self) -> bool {
         self.remote_block.is_some()
     }
 
     /// Whether nothing of the client depends on an upstream, so that a new pipeline could continue.
-    pub(crate) fn is_detached(&self) -> bool {
+    pub fn is_detached(&self) -> bool {
         !self.has_pending() && !self.is_blocked() && self.watch.is_none()
     }
 
     /// Delays the next request until nothing is pending. Returns false if nothing is.
-    pub(crate) fn wait_until_drained(&mut self) -> bool {
+    pub fn wait_until_drained(&mut self) -> bool {
         let has_pending = self.has_pending();
         self.barrier |= has_pending;
         self.stalled |= has_pending;
@@ -193,18 +193,18 @@ impl Pipeline {
     }
 
     /// Whether the next request is delayed.
-    pub(crate) fn is_stalled(&self) -> bool {
+    pub fn is_stalled(&self) -> bool {
         self.stalled
     }
 
     /// Whether the connection must close without a further reply.
-    pub(crate) fn has_lease_expired(&self) -> bool {
+    pub fn has_lease_expired(&self) -> bool {
         self.lease_expired
     }
 
     /// Starts a batch of requests. While others are pending, its output is kept back. `pause_bytes` is
     /// `client-output-high-watermark`.
-    pub(crate) fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
+    pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
         let hub = &worker.hub;
         self.backlog_bytes = worker.state.config().backlog_bytes();
         self.view = None;
@@ -220,7 +220,7 @@ impl Pipeline {
 
     /// Whether the next request must wait to preserve the order, or because too many are pending. Call it for each request.
     #[inline]
-    pub(crate) fn must_wait(&mut self) -> bool {
+    pub fn must_wait(&mut self) -> bool {
         self.has_later_request = true;
         self.stalled = self.barrier || !self.pending.is_empty() && self.is_full();
         self.stalled
@@ -228,7 +228,7 @@ impl Pipeline {
 
     /// Counts a request that ran on this node.
     #[inline]
-    pub(crate) fn record_local(&mut self, session: &Session) {
+    pub fn record_local(&mut self, session: &Session) {
         self.local_requests += 1;
         // The request has ended the watch, as UNWATCH does. Dropping the upstream ends it at the other node, too.
         if session.remote_watched_slot().is_none() && self.watch.is_some() {
@@ -237,13 +237,13 @@ impl Pipeline {
     }
 
     /// Ends a batch: keeps output that must wait for pending replies.
-    pub(crate) fn finish_batch(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
+    pub fn finish_batch(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
         self.defer_output(reply);
         worker.state.stats.gateway_local.add(std::mem::take(&mut self.local_requests));
     }
 
     /// Ends a batch whose output was discarded. No later reply may be sent.
-    pub(crate) fn discard_batch(&mut self) {
+    pub fn discard_batch(&mut self) {
         self.mark = None;
         self.pending.clear();
         self.later_waves.clear();
@@ -251,7 +251,7 @@ impl Pipeline {
 
     /// Forwards a request that this node cannot execute alone. Returns false if it must wait. `raw` is the
     /// received request, if it can be forwarded unchanged. `slot` is that of all keys, if they share one.
-    pub(crate) fn submit(
+    pub fn submit(
         &mut self,
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
@@ -470,7 +470,7 @@ impl Pipeline {
 
     /// Moves the messages for the client behind the last pending request. So an invalidation never overtakes the
     /// reply with the old value. Returns false if the client is blocked on another node, which may last forever.
-    pub(crate) fn defer_messages(&mut self, client: &Client) -> bool {
+    pub fn defer_messages(&mut self, client: &Client) -> bool {
         if self.is_blocked() {
             return false;
         }
@@ -568,7 +568,7 @@ impl Pipeline {
     }
 
     /// Writes the replies that are next in order, and retries failed parts.
-    pub(crate) fn collect_replies(
+    pub fn collect_replies(
         &mut self,
         cx: &mut Context<'_>,
         context: &mut GatewayContext<'_>,

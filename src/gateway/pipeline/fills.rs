@@ -14,9 +14,9 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::Pipeline;
-use crate::gateway::context::GatewayContext;
-use crate::gateway::pending::{PartState, RequestKind, RequestPart};
-use crate::gateway::remote_blocking::{RemoteBlock, RemoteWaiter};
+use crate::context::GatewayContext;
+use crate::pending::{PartState, RequestKind, RequestPart};
+use crate::remote_blocking::{RemoteBlock, RemoteWaiter};
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
@@ -49,7 +49,7 @@ pub(super) struct FillPoll {
 
 impl Pipeline {
     /// Sets whether the client has closed its side or the server shuts down. No read waits for a fill then.
-    pub(crate) fn set_leaving(&self, is_leaving: bool) {
+    pub fn set_leaving(&self, is_leaving: bool) {
         self.notifier.is_leaving.set(is_leaving);
     }
 

@@ -11,12 +11,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::gateway::call::{ReplyNotifier, UpstreamCall};
-use crate::gateway::context::GatewayContext;
-use crate::gateway::link::Caller;
-use crate::gateway::pending::{PartState, PendingRequest};
-use crate::gateway::pool::UpstreamPool;
-use crate::gateway::upstream::{Purpose, Upstream, UpstreamKey};
+use crate::call::{ReplyNotifier, UpstreamCall};
+use crate::context::GatewayContext;
+use crate::link::Caller;
+use crate::pending::{PartState, PendingRequest};
+use crate::pool::UpstreamPool;
+use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::slot::Slot;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;

@@ -18,7 +18,7 @@ pub enum Transport {
 
 impl Transport {
     /// Registers the socket with the reactor of this thread, or removes it from there.
-    pub(crate) fn set_registered(&mut self, is_registered: bool) -> io::Result<()> {
+    pub fn set_registered(&mut self, is_registered: bool) -> io::Result<()> {
         *self = match (mem::replace(self, Self::Closed), is_registered) {
             (Self::Detached(socket), true) => Self::Registered(TcpStream::from_std(socket)?),
             (Self::Registered(socket), false) => Self::Detached(socket.into_std()?),
@@ -28,7 +28,7 @@ impl Transport {
     }
 
     /// The socket, while it is registered.
-    pub(crate) fn registered(&self) -> Option<&TcpStream> {
+    pub fn registered(&self) -> Option<&TcpStream> {
         if let Self::Registered(socket) = self { Some(socket) } else { None }
     }
 

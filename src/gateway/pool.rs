@@ -11,7 +11,7 @@ use std::time::Duration;
 use ahash::RandomState;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::gateway::upstream::{Purpose, Upstream, UpstreamKey};
+use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
 use larder_cluster::slot_table::Member;
 use larder_hub::Hub;
@@ -156,7 +156,7 @@ impl UpstreamPool {
     }
 
     /// Closes the upstreams that several clients share, and the spare ones. Their pending requests fail.
-    pub(crate) fn close_shared(&self) {
+    pub fn close_shared(&self) {
         let keyed = self.keyed().map(RefCell::take);
         let for_scripts = self.for_scripts.take();
         for upstream in keyed.iter().flat_map(HashMap::values).chain(for_scripts.values().flatten()) {

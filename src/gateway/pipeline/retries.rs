@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::Pipeline;
-use crate::gateway::call::CallOutcome;
-use crate::gateway::context::GatewayContext;
-use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::gateway::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered, skip_absent_nodes};
+use crate::call::CallOutcome;
+use crate::context::GatewayContext;
+use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered, skip_absent_nodes};
 use larder_base::rng::Rng;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
@@ -22,7 +22,7 @@ const BLOCKED_MIN_MS: u64 = 500;
 impl Pipeline {
     /// Replies to all pending requests, for a client that moves to another thread. Where the reply of another node
     /// is missing, the client gets an error.
-    pub(crate) fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {
+    pub fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {
         self.later_waves.clear();
         for mut request in mem::take(&mut self.pending) {
             if !request.collect_replies() {

@@ -2,8 +2,8 @@
 //! No other request of the client is pending then.
 
 use super::{Pipeline, request_kind};
-use crate::gateway::context::GatewayContext;
-use crate::gateway::pending::{PendingRequest, RequestPart};
+use crate::context::GatewayContext;
+use crate::pending::{PendingRequest, RequestPart};
 use larder_command::cluster::gateway::{SplitTransaction, has_part_run};
 use larder_command::transaction;
 use larder_hub::cluster::counters::increment;

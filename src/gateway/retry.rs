@@ -1,8 +1,8 @@
 //! Retry policy: decides whether a failed part is held and sent again, or which error it gets.
 
-use crate::gateway::account::PartReply;
-use crate::gateway::call::CallOutcome;
-use crate::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::account::PartReply;
+use crate::call::CallOutcome;
+use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use larder_base::limits::GATEWAY_REDIRECTS_MAX;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
