@@ -12,6 +12,7 @@ pub use larder_command as command;
 pub use larder_config as config;
 pub use larder_hub as hub;
 pub use larder_monitor as monitor;
+pub use larder_net as net;
 pub use larder_peer as peer;
 pub use larder_persistence as persistence;
 pub use larder_raft as raft;

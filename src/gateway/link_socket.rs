@@ -26,17 +26,11 @@ pub struct LinkSocket {
     output: Vec<u8>,
 }
 
-impl std::fmt::Debug for LinkSocket {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("LinkSocket")
-    }
-}
-
 impl LinkSocket {
     /// Wraps a link whose socket is not registered yet.
     pub fn new(link: Link) -> Box<Self> {
         Box::new(Self {
-            transport: Transport::Detached(link.socket),
+            transport: link.socket,
             cipher: link.cipher,
             input: Vec::new(),
             plaintext: Vec::new(),

@@ -1,5 +1,6 @@
-//! The TCP socket of an encrypted connection.
+//! The socket below TLS or a link: one of the operating system, or one of a simulation.
 
+use std::any::Any;
 use std::io::{self, IoSlice};
 use std::mem;
 use std::pin::Pin;
@@ -8,10 +9,17 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+/// A stream of bytes on any network.
+pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> ByteStream for T {}
+
 /// The TCP socket below TLS or the encryption of a link. It can move to another thread's reactor while the session stays.
 pub enum Transport {
     Detached(std::net::TcpStream),
     Registered(TcpStream),
+    /// A stream of a simulated network, which needs no reactor.
+    Simulated(Box<dyn ByteStream>),
     /// A move has failed.
     Closed,
 }
@@ -32,9 +40,10 @@ impl Transport {
         if let Self::Registered(socket) = self { Some(socket) } else { None }
     }
 
-    fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut TcpStream>> {
+    fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut dyn ByteStream>> {
         match self.get_mut() {
             Self::Registered(socket) => Ok(Pin::new(socket)),
+            Self::Simulated(stream) => Ok(Pin::new(&mut **stream)),
             _ => Err(io::ErrorKind::NotConnected.into()),
         }
     }

@@ -14,6 +14,7 @@
 //! - [`replacement`]: replaces a worker's thread that a script holds.
 //! - [`threads`]: the threads and their end.
 //! - [`shutdown`]: signals, the final drain, and the end of all connections.
+//! - [`simulated`]: one worker inside the simulation.
 #![warn(unreachable_pub)]
 
 mod balance;
@@ -23,6 +24,7 @@ mod pubsub_delivery;
 mod replacement;
 mod script_thread;
 pub mod shutdown;
+pub mod simulated;
 mod threads;
 mod timer;
 mod worker;

@@ -132,7 +132,7 @@ pub struct CallerLabels {
 }
 
 /// A new connection, as the listener knows it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct NewClient {
     /// `ip:port` of the peer, or `path:0` of the unix socket.
     pub peer: String,

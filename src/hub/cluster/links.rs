@@ -4,7 +4,7 @@
 //! socket and its cipher to a worker, which encrypts and decrypts all further traffic itself.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::task::Context;
 
 use tokio::sync::{mpsc, oneshot};
@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use larder_base::limits::HANDOFF_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::NodeId;
+use larder_net::transport::Transport;
 
 /// Encryption of one link. Any error ends the link.
 pub trait LinkCipher: Send {
@@ -31,7 +32,7 @@ pub trait LinkCipher: Send {
 /// A link after its handshake.
 pub struct Link {
     /// Non-blocking, and not registered with any reactor.
-    pub socket: TcpStream,
+    pub socket: Transport,
     pub cipher: Box<dyn LinkCipher>,
     /// The node at the other end.
     pub node: NodeId,

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use super::frame::{FRAGMENT_MAX_BYTES, LinkClass};
-use super::net::{BoxFuture, into_tcp};
+use super::net::{BoxFuture, into_transport};
 use super::noise::{ClusterSecret, DisconnectReason, FrameCipher, Handshake, NoiseSession, SharedKey};
 use super::outbound;
 use super::peer_error::PeerError;
@@ -89,7 +89,7 @@ pub(super) fn into_link(
         expects_proof: false,
         next_change: next_change(secrets),
     };
-    Ok(Link { socket: into_tcp(stream)?, cipher: Box::new(cipher), node })
+    Ok(Link { socket: into_transport(stream)?, cipher: Box::new(cipher), node })
 }
 
 /// Completes when the secrets change; with `None` when the node has ended.

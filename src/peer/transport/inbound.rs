@@ -20,7 +20,7 @@ use tracing::{debug, error, warn};
 
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello, WireMessage};
 use super::gateway::into_link;
-use super::net::{PeerListener, PeerStream};
+use super::net::{ByteStream, PeerListener};
 use crate::transport::connections::{PeerConnection, QueuedBytes, SendBacklog};
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
@@ -69,7 +69,7 @@ pub(crate) async fn serve(
 async fn handle_connection(
     inner: Arc<PoolState>,
     handler: Arc<dyn RequestHandler>,
-    stream: Box<dyn PeerStream>,
+    stream: Box<dyn ByteStream>,
     from: SocketAddr,
     displaced: Displaced,
 ) {
@@ -122,8 +122,8 @@ async fn handle_connection(
 struct InboundConnection {
     peer: PeerHello,
     identity: watch::Receiver<Identity>,
-    sender: EncryptedSender<WriteHalf<Box<dyn PeerStream>>>,
-    receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+    sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
+    receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
     /// For the link of a gateway, its place in the server's queue.
     link_place: Option<mpsc::OwnedPermit<Link>>,
 }
@@ -131,7 +131,7 @@ struct InboundConnection {
 async fn accept_handshake(
     inner: &Arc<PoolState>,
     handler: &dyn RequestHandler,
-    stream: Box<dyn PeerStream>,
+    stream: Box<dyn ByteStream>,
 ) -> Result<InboundConnection, DisconnectReason> {
     let secret = inner.secret.borrow().clone();
     let (mut sender, mut receiver) =
@@ -245,7 +245,7 @@ struct InboundReader<'a> {
 impl InboundReader<'_> {
     async fn run(
         mut self,
-        mut receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+        mut receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
     ) -> Result<Infallible, DisconnectReason> {
         loop {
             let WireMessage { kind, id, body } = receiver.receive().await?;
@@ -315,7 +315,7 @@ impl InboundReader<'_> {
 
 /// Sending direction of an inbound connection.
 async fn write_replies(
-    mut sender: EncryptedSender<WriteHalf<Box<dyn PeerStream>>>,
+    mut sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
     mut queue: mpsc::Receiver<QueuedReply>,
     mut identity: watch::Receiver<Identity>,
     class: LinkClass,

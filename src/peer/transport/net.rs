@@ -11,31 +11,30 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use larder_base::limits::{PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER_PROBE_TIMEOUT_MS};
 use larder_base::os::{OS, OperatingSystem};
+pub use larder_net::transport::ByteStream;
+use larder_net::transport::Transport;
 
 /// A boxed future that can move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A byte stream to a peer.
-pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> PeerStream for T {}
-
-/// Removes a stream of [`TcpNet`] from this thread's reactor, for a worker. Fails for the streams of other networks.
-pub(crate) fn into_tcp(stream: Box<dyn PeerStream>) -> io::Result<std::net::TcpStream> {
+/// Removes a stream from this thread's reactor, for a worker.
+pub(crate) fn into_transport(stream: Box<dyn ByteStream>) -> io::Result<Transport> {
+    if !(&*stream as &dyn Any).is::<TcpStream>() {
+        return Ok(Transport::Simulated(stream));
+    }
     let stream = downcast(stream)?;
     // A node reads no further requests while a script runs. That must not end the connection.
     OS.set_delivery_timeout(&SockRef::from(&*stream), None)?;
-    stream.into_std()
+    stream.into_std().map(Transport::Detached)
 }
 
 /// Moves a stream of [`TcpNet`] to the reactor of the current thread. The streams of other networks have no reactor.
-pub(crate) fn move_to_this_thread(stream: Box<dyn PeerStream>) -> io::Result<Box<dyn PeerStream>> {
+pub(crate) fn move_to_this_thread(stream: Box<dyn ByteStream>) -> io::Result<Box<dyn ByteStream>> {
     if !(&*stream as &dyn Any).is::<TcpStream>() {
         return Ok(stream);
     }
@@ -49,7 +48,7 @@ fn downcast(stream: Box<dyn Any>) -> io::Result<Box<TcpStream>> {
 /// A socket that accepts connections from peers.
 pub trait PeerListener: Send + Sync {
     /// Returns the next connection and its source address. Dropping the future loses no connection.
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, SocketAddr)>>;
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>>;
 
     /// Returns the address that the socket is bound to.
     fn local_addr(&self) -> io::Result<SocketAddr>;
@@ -58,7 +57,7 @@ pub trait PeerListener: Send + Sync {
 /// Access to the network.
 pub trait Net: Send + Sync + 'static {
     /// Connects to `to`, or fails within [`PEER_CONNECT_MS`].
-    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>>;
+    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>>;
 
     /// Listens on `at`; port 0 selects a free port.
     fn listen(&self, at: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn PeerListener>>>;
@@ -72,12 +71,12 @@ pub trait Net: Send + Sync + 'static {
 pub struct TcpNet;
 
 impl Net for TcpNet {
-    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
             let connecting = timeout(Duration::from_millis(PEER_CONNECT_MS), TcpStream::connect(to));
             let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
             configure_socket(&stream)?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok(Box::new(stream) as Box<dyn ByteStream>)
         })
     }
 
@@ -108,11 +107,11 @@ struct TcpPeerListener {
 }
 
 impl PeerListener for TcpPeerListener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, SocketAddr)>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.socket.accept().await?;
             configure_socket(&stream)?;
-            Ok((Box::new(stream) as Box<dyn PeerStream>, from))
+            Ok((Box::new(stream) as Box<dyn ByteStream>, from))
         })
     }
 

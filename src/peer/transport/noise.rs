@@ -25,7 +25,7 @@ use super::frame::{
     GREETING_BYTES, HEADER_BYTES, LinkClass, MessageKind, Reassembler, WireMessage, check_greeting,
 };
 use super::frame::{fragments, greeting};
-use super::net::{self, PeerStream};
+use super::net::{self, ByteStream};
 use crate::transport::connections::SendBacklog;
 use crate::transport::peer_error::PeerError;
 use larder_base::cpu_yield::yield_cpu;
@@ -181,11 +181,11 @@ impl Traffic {
 
 /// The two directions of an encrypted connection.
 pub type Halves =
-    (EncryptedSender<WriteHalf<Box<dyn PeerStream>>>, EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>);
+    (EncryptedSender<WriteHalf<Box<dyn ByteStream>>>, EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>);
 
 /// Performs the handshake on a connection that this node opened.
 pub async fn initiate(
-    mut stream: Box<dyn PeerStream>,
+    mut stream: Box<dyn ByteStream>,
     secret: &ClusterSecret,
     class: LinkClass,
     traffic: &Arc<Traffic>,
@@ -212,7 +212,7 @@ pub async fn initiate(
 
 /// Performs the handshake on an accepted connection. The first message then tells its link class.
 pub async fn respond(
-    mut stream: Box<dyn PeerStream>,
+    mut stream: Box<dyn ByteStream>,
     secret: &ClusterSecret,
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {
@@ -236,7 +236,7 @@ pub async fn respond(
     into_halves(stream, noise, key, LinkClass::Control, traffic)
 }
 
-async fn read_greeting(stream: &mut Box<dyn PeerStream>) -> Result<[u8; GREETING_BYTES], DisconnectReason> {
+async fn read_greeting(stream: &mut Box<dyn ByteStream>) -> Result<[u8; GREETING_BYTES], DisconnectReason> {
     let mut greeting = [0; GREETING_BYTES];
     // Port scans and health checks connect without sending anything. That is not an error.
     let count = stream.read(&mut greeting).await?;
@@ -248,7 +248,7 @@ async fn read_greeting(stream: &mut Box<dyn PeerStream>) -> Result<[u8; GREETING
 }
 
 /// Reads the whole buffer. An early end means that the connection broke, or that the peer rejected this node.
-async fn read_exact(stream: &mut Box<dyn PeerStream>, into: &mut [u8]) -> Result<(), DisconnectReason> {
+async fn read_exact(stream: &mut Box<dyn ByteStream>, into: &mut [u8]) -> Result<(), DisconnectReason> {
     match stream.read_exact(into).await {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(PeerError::Truncated.into()),
@@ -257,7 +257,7 @@ async fn read_exact(stream: &mut Box<dyn PeerStream>, into: &mut [u8]) -> Result
 }
 
 fn into_halves(
-    stream: Box<dyn PeerStream>,
+    stream: Box<dyn ByteStream>,
     noise: HandshakeState,
     key: SharedKey,
     class: LinkClass,
@@ -315,17 +315,17 @@ pub(super) struct Handshake {
 
 /// An encrypted connection without buffers.
 pub(super) struct NoiseSession {
-    pub stream: Box<dyn PeerStream>,
+    pub stream: Box<dyn ByteStream>,
     pub sending: FrameCipher,
     pub receiving: FrameCipher,
     pub handshake: Handshake,
 }
 
-impl EncryptedSender<WriteHalf<Box<dyn PeerStream>>> {
+impl EncryptedSender<WriteHalf<Box<dyn ByteStream>>> {
     /// Joins the two directions of a connection after a flush. Fails if the peer has sent more than was received.
     pub(super) fn into_session(
         self,
-        receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+        receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
     ) -> Result<NoiseSession, PeerError> {
         if !receiver.decryptor.input.is_empty() {
             return Err(PeerError::Malformed);

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello};
-use super::net::PeerStream;
+use super::net::ByteStream;
 use crate::transport::connections::PeerConnection;
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
@@ -147,8 +147,8 @@ pub(crate) struct OutboundConnection<'a> {
     class: LinkClass,
     to: SocketAddr,
     identity: watch::Receiver<Identity>,
-    pub sender: EncryptedSender<WriteHalf<Box<dyn PeerStream>>>,
-    pub receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+    pub sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
+    pub receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
 }
 
 /// Connects, encrypts and exchanges hellos.
@@ -189,7 +189,7 @@ pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant
 /// Encrypts a new connection and exchanges hellos.
 async fn greet(
     inner: &Arc<PoolState>,
-    stream: Box<dyn PeerStream>,
+    stream: Box<dyn ByteStream>,
     to: SocketAddr,
     class: LinkClass,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
@@ -275,7 +275,7 @@ struct OutboundWriter<'a> {
     shared: &'a Shared,
     peer_id: NodeId,
     hello_params: (LinkClass, SocketAddr),
-    sender: EncryptedSender<WriteHalf<Box<dyn PeerStream>>>,
+    sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
     next_id: u32,
 }
 
@@ -359,7 +359,7 @@ impl OutboundWriter<'_> {
 
 /// Receiving direction of an outbound connection.
 async fn receive(
-    mut receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+    mut receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
     shared: &Shared,
     inner: &PoolState,
     peer: PeerHello,

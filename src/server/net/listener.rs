@@ -19,7 +19,6 @@ use rustix::io::Errno;
 use rustls::ServerConfig;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
@@ -27,13 +26,11 @@ use crate::connection::transfer::MovedConnection;
 use crate::net::stream::AcceptedSocket;
 use crate::net::tls::TlsSocket;
 use crate::worker::WorkerHandle;
-use larder_base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX, GATEWAY_LINKS_MAX};
+use larder_base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX};
 use larder_config::Config;
 use larder_config::types::BindAddress;
-use larder_gateway::LinkSocket;
 use larder_hub::Hub;
 use larder_hub::clients::{Client, NewClient, flag};
-use larder_hub::cluster::links::Link;
 use larder_hub::security::admission::displace_stranger;
 use larder_hub::security::audit::AuditEvent;
 use larder_hub::security::entrance;
@@ -309,7 +306,7 @@ pub enum ListenerKind {
 
 /// Accepts connections on one listener and distributes them to the workers.
 pub(crate) struct Acceptor {
-    hub: Arc<Hub>,
+    pub(super) hub: Arc<Hub>,
     workers: Arc<[WorkerHandle]>,
     next_worker: usize,
     backoff_ms: u64,
@@ -441,38 +438,6 @@ impl Acceptor {
         .await;
     }
 
-    /// Passes the links of gateways to the workers, until the future is dropped. They have proved the cluster's secret,
-    /// so the checks for clients do not apply.
-    pub(crate) async fn run_links(mut self, mut links: mpsc::Receiver<Link>) -> io::Result<()> {
-        while let Some(link) = links.recv().await {
-            // A link without addresses has ended already.
-            let (Ok(peer), Ok(local)) = (link.socket.peer_addr(), link.socket.local_addr()) else { continue };
-            let worker = self.least_loaded();
-            let new = NewClient {
-                peer: peer.to_string(),
-                local: local.to_string(),
-                unix: false,
-                worker,
-                descriptor: link.socket.as_raw_fd(),
-                now_ms: self.hub.clock.wall_ms(),
-            };
-            let limit = (self.hub.config.load().maxclients as usize).saturating_add(GATEWAY_LINKS_MAX);
-            let Some(client) = self.hub.clients.register(new, limit) else {
-                self.hub.stats.accept_thread.connections_rejected.add(1);
-                continue;
-            };
-            client.set(flag::LINK, true);
-            client.update_labels(|labels| {
-                LINK_NAME.clone_into(&mut labels.name);
-                LINK_USER.clone_into(&mut labels.user);
-            });
-            let socket = AcceptedSocket::Link(LinkSocket::new(link));
-            let origin = HandoffOrigin::Accepted(ListenerKind::Link);
-            self.send_to_worker(worker, Handoff { socket, client, origin }).await;
-        }
-        Ok(())
-    }
-
     /// The present TLS configuration of this listener; `None` for plaintext.
     fn tls_config(&self) -> Option<Arc<ServerConfig>> {
         let tls = self.hub.security.tls.read().clone()?;
@@ -500,7 +465,7 @@ impl Acceptor {
     }
 
     /// Worker with the fewest connections; ties go to the next one in turn.
-    fn least_loaded(&mut self) -> usize {
+    pub(super) fn least_loaded(&mut self) -> usize {
         let count = self.workers.len();
         let start = self.next_worker;
         self.next_worker = (start + 1) % count;
@@ -510,7 +475,7 @@ impl Acceptor {
             .unwrap_or(start)
     }
 
-    async fn send_to_worker(&self, worker: usize, handoff: Handoff) {
+    pub(crate) async fn send_to_worker(&self, worker: usize, handoff: Handoff) {
         let handle = &self.workers[worker];
         handle.connections.fetch_add(1, Ordering::Relaxed);
         if let Err(rejected) = handle.queue.send(handoff).await {
@@ -529,10 +494,6 @@ fn is_peer_error(error: &io::Error) -> bool {
         Some(E::CONNABORTED | E::INTR | E::PROTO | E::NETDOWN | E::HOSTUNREACH | E::NETUNREACH)
     )
 }
-
-/// Name and user of a link in CLIENT LIST. Redis shows the same user for the link from its primary.
-const LINK_NAME: &str = "larder-gateway";
-const LINK_USER: &str = "(superuser)";
 
 const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
 

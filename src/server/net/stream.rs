@@ -14,23 +14,24 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::net::tls::{TlsSocket, tolerate_abrupt_end};
 use larder_base::limits::CLOSE_DISCARD_MAX;
 use larder_gateway::LinkSocket;
+use larder_net::transport::ByteStream;
 
 /// Accepted socket on its way to a worker; non-blocking.
-#[derive(Debug)]
 pub enum AcceptedSocket {
     Tcp(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
     Tls(TlsSocket),
     Link(Box<LinkSocket>),
+    Simulated(Box<dyn ByteStream>),
 }
 
 /// Socket registered with a worker's reactor.
-#[derive(Debug)]
 pub(crate) enum ClientStream {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(TlsSocket),
     Link(Box<LinkSocket>),
+    Simulated(Box<dyn ByteStream>),
 }
 
 impl ClientStream {
@@ -41,6 +42,7 @@ impl ClientStream {
             AcceptedSocket::Unix(socket) => Self::Unix(UnixStream::from_std(socket)?),
             AcceptedSocket::Tls(socket) => Self::Tls(socket.set_registered(true)?),
             AcceptedSocket::Link(socket) => Self::Link(socket.set_registered(true)?),
+            AcceptedSocket::Simulated(stream) => Self::Simulated(stream),
         })
     }
 
@@ -62,6 +64,7 @@ impl ClientStream {
             Self::Unix(socket) => AcceptedSocket::Unix(socket.into_std()?),
             Self::Tls(socket) => AcceptedSocket::Tls(socket.set_registered(false)?),
             Self::Link(socket) => AcceptedSocket::Link(socket.set_registered(false)?),
+            Self::Simulated(stream) => AcceptedSocket::Simulated(stream),
         })
     }
 
@@ -76,6 +79,7 @@ impl ClientStream {
             Self::Tls(socket) =>
                 ready!(socket.poll_session(cx))?.poll_read(cx, &mut buffer).map(tolerate_abrupt_end),
             Self::Link(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
+            Self::Simulated(stream) => Pin::new(stream).poll_read(cx, &mut buffer),
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
     }
@@ -92,6 +96,7 @@ impl ClientStream {
             Self::Tcp(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Unix(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Link(socket) => pin!(socket.read_buf(buffer)).poll(cx),
+            Self::Simulated(stream) => pin!(stream.read_buf(buffer)).poll(cx),
             Self::Tls(socket) => {
                 let mut session = ready!(socket.poll_session(cx))?;
                 pin!(session.read_buf(buffer)).poll(cx).map(tolerate_abrupt_end)
@@ -113,6 +118,7 @@ impl ClientStream {
             (Self::Unix(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
             (Self::Tls(socket), slices) => ready!(socket.poll_session(cx))?.poll_write_vectored(cx, slices),
             (Self::Link(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
+            (Self::Simulated(stream), slices) => Pin::new(stream).poll_write_vectored(cx, slices),
         }
     }
 
@@ -120,7 +126,7 @@ impl ClientStream {
     #[inline]
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
+            Self::Tcp(_) | Self::Unix(_) | Self::Simulated(_) => Poll::Ready(Ok(())),
             Self::Tls(socket) => ready!(socket.poll_session(cx))?.poll_flush(cx),
             Self::Link(socket) => Pin::new(socket).poll_flush(cx),
         }
@@ -132,6 +138,7 @@ impl ClientStream {
         let socket = match self {
             Self::Tcp(socket) => SockRef::from(&*socket),
             Self::Unix(socket) => SockRef::from(&*socket),
+            Self::Simulated(_) => return,
             Self::Link(socket) => match socket.transport.registered() {
                 Some(socket) => SockRef::from(socket),
                 None => return,

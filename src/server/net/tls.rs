@@ -67,12 +67,6 @@ enum Phase {
 /// A TLS session with its socket.
 pub struct TlsSocket(Phase);
 
-impl std::fmt::Debug for TlsSocket {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("TlsSocket")
-    }
-}
-
 impl TlsSocket {
     /// Wraps an accepted socket that is not registered yet.
     pub fn new(socket: std::net::TcpStream, config: Arc<ServerConfig>) -> Self {

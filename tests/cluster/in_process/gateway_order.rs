@@ -7,6 +7,7 @@ use larder::cluster::id::NodeId;
 use larder::cluster::slot_table::{Member, SlotTable};
 use larder::command::core::link::{LinkMessage, Refusal};
 use larder::hub::cluster::links::{Link, LinkCipher};
+use larder::net::transport::Transport;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::Reply;
 use std::io::{self, BufReader, Read, Write};
@@ -68,7 +69,7 @@ impl LinkCipher for NoCipher {
 fn open_link(address: SocketAddr, node: NodeId) -> io::Result<Link> {
     let socket = TcpStream::connect(address)?;
     socket.set_nonblocking(true)?;
-    Ok(Link { socket, cipher: Box::new(NoCipher), node })
+    Ok(Link { socket: Transport::Detached(socket), cipher: Box::new(NoCipher), node })
 }
 
 /// The requests that the fake nodes received and executed, in order.

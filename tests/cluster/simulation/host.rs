@@ -39,12 +39,14 @@ use turmoil::Sim;
 
 use crate::STEP_MS;
 use crate::compression;
+use crate::gateway::connection::{Connection, Gateway};
 use crate::network::SimNet;
 
 /// The peer port of all nodes.
 const PEER_PORT: u16 = 17_000;
-/// The client port in the slot table. No socket listens there.
+/// The ports for clients in the slot table. No socket listens there.
 const CLIENT_PORT: u16 = 6379;
+const GATEWAY_PORT: u16 = 6380;
 /// Length of a lease, as by default.
 pub const NODE_TIMEOUT_MS: u64 = 2_000;
 /// Short, so that clusters with new nodes settle soon.
@@ -65,6 +67,7 @@ pub struct Process {
     has_ended: bool,
     /// Whether it has saved its keys.
     has_saved: bool,
+    gateway: Option<Gateway>,
 }
 
 type Cell = Rc<RefCell<Option<Process>>>;
@@ -91,6 +94,8 @@ pub struct Host {
     pub wall_ahead_ms: i64,
     /// Virtual time until which the process is frozen, in ms.
     pub frozen_until_ms: Option<u64>,
+    /// Whether the worker of the gateway stands still, as in a slow command, while the node goes on.
+    pub is_busy: bool,
     /// The process whose keys are in memory or in a valid snapshot.
     holder: Option<NodeProcess>,
     /// Virtual time for which the node has had no lease, in ms.
@@ -123,6 +128,8 @@ pub struct Plan {
     pub is_small: bool,
     /// Whether the node compresses every string.
     pub compresses: bool,
+    /// Whether the node runs a worker with a gateway.
+    pub has_gateway: bool,
 }
 
 impl Host {
@@ -151,7 +158,12 @@ impl Host {
             listen: vec![([0, 0, 0, 0], PEER_PORT).into()],
             peer_address: (ip, PEER_PORT).into(),
             detects_address: false,
-            client_address: ClientAddress { host: ip.to_string(), port: CLIENT_PORT, ..Default::default() },
+            client_address: ClientAddress {
+                host: ip.to_string(),
+                port: CLIENT_PORT,
+                gateway_port: if plan.has_gateway { GATEWAY_PORT } else { 0 },
+                ..Default::default()
+            },
             zone: String::new(),
             weight: 1,
             dir: dir.as_ref().map(|dir| dir.path().to_owned()),
@@ -175,6 +187,7 @@ impl Host {
             offset_ms: plan.offset_ms,
             wall_ahead_ms: 0,
             frozen_until_ms: None,
+            is_busy: false,
             holder: None,
             silent_ms: 0,
             failure_grace_s: plan.failure_grace_s,
@@ -215,6 +228,9 @@ impl Host {
                 let incarnation = node.ownership().predecessor().unwrap_or(node.incarnation());
                 self.holder = Some(NodeProcess { id: node.id(), incarnation });
             }
+        }
+        if let Some(gateway) = process.as_ref().and_then(|process| process.gateway.as_ref()) {
+            gateway.set_suspended(self.is_busy || self.frozen_until_ms.is_some());
         }
         // The clock of a frozen process stands still, so its lease seems to last.
         let is_heard = self.is_leased() && self.frozen_until_ms.is_none();
@@ -323,6 +339,11 @@ impl Host {
         run(&mut process.worker, session, request)
     }
 
+    /// Connects to the gateway; `None` if none runs. The kernel also accepts connections for a frozen process.
+    pub fn connect(&self) -> Option<Connection> {
+        self.process.borrow().as_ref()?.gateway.as_ref()?.connect()
+    }
+
     /// The session of a new link from a gateway, if a process runs.
     pub fn link_session(&self) -> Option<Session> {
         self.process.borrow().as_ref().map(|process| Session::for_link(Arc::clone(&process.session.client)))
@@ -357,6 +378,7 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     let mut config = Config {
         cluster_enabled: true,
         threads: 1,
+        gateway_port: settings.client_address.gateway_port,
         cluster_join_delay: JOIN_DELAY_S,
         cluster_replicas: plan.replicas.into(),
         cluster_failure_grace: plan.failure_grace_s,
@@ -374,14 +396,7 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         config = compression::with(config, compression::ALWAYS);
     }
     let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
-    let new = NewClient {
-        peer: String::new(),
-        local: String::new(),
-        unix: false,
-        worker: 0,
-        descriptor: 0,
-        now_ms: hub.clock.wall_ms(),
-    };
+    let new = NewClient { now_ms: hub.clock.wall_ms(), ..NewClient::default() };
     let client = hub.clients.register(new, 1).ok_or("the limit allows one client")?;
     let worker = WorkerLocal::new(Arc::clone(&hub), 0);
     let session = Session::new(client, true);
@@ -392,6 +407,7 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         session,
         has_ended: false,
         has_saved: false,
+        gateway: plan.has_gateway.then(|| Gateway::start(&hub)),
     });
     // Unlike a real process, this one leaves the file in place. The next one must notice that it is outdated.
     let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load(), None)?)?;

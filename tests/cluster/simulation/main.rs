@@ -23,7 +23,8 @@
 //! - S13: No slot starts empty while a running node or its snapshot has a current copy. S7 checks the copies that the slot
 //!   table lists, and the [operator](operator) those that it should list.
 //!
-//! Two tests inject random faults. The others follow a script, and some of them assert the promised times.
+//! Two tests inject random faults. The others follow a script, and some of them assert the promised times. In
+//! those of the [gateway], clients use the production code of connections.
 //!
 //! `cargo test` plays 2 seeds with random faults, `LARDER_TEST_FULL=1` plays 30, and `LARDER_SIM_SEEDS` sets any other
 //! number. The other tests scale their numbers by the same factor, and are ignored if less than one seed is left.
@@ -44,6 +45,10 @@ mod drain;
 mod duplicate_nodes;
 mod failover;
 mod faults;
+#[expect(dead_code, reason = "the other harnesses use the rest")]
+#[path = "../../support/frame.rs"]
+mod frame;
+mod gateway;
 mod host;
 mod isolation;
 mod join;
@@ -60,6 +65,7 @@ mod replicas;
 mod requests;
 mod restarts;
 mod scale;
+mod scripts;
 mod slow_network;
 mod stopped_copies;
 mod values;
@@ -84,8 +90,10 @@ use crate::checks::Seen;
 use crate::clients::Clients;
 use crate::databases::DatabaseClient;
 use crate::faults::Faults;
+use crate::gateway::ImpatientClient;
 use crate::host::{Host, Plan};
 use crate::publishers::Publishers;
+use crate::scripts::SCRIPTS;
 
 /// Length of a step in ms.
 const STEP_MS: u64 = 5;
@@ -130,6 +138,7 @@ pub struct World {
     publishers: Publishers,
     applications: Option<Applications>,
     database_clients: Vec<DatabaseClient>,
+    gateway_clients: Vec<ImpatientClient>,
     steps: u64,
     is_verbose: bool,
     /// Whether clients and publishers are off.
@@ -138,6 +147,8 @@ pub struct World {
     has_exact_clocks: bool,
     /// Whether the nodes compress every string. Small nodes never do.
     compresses: bool,
+    /// Whether the nodes run a worker with a gateway.
+    has_gateways: bool,
 }
 
 /// The machines of a healthy cluster, by their part in Raft.
@@ -220,11 +231,13 @@ impl World {
             publishers: Publishers::new(seed),
             applications: None,
             database_clients: Vec::new(),
+            gateway_clients: Vec::new(),
             steps: 0,
             is_verbose,
             is_quiet: false,
             has_exact_clocks: false,
             compresses: compression::is_forced(),
+            has_gateways: false,
         }
     }
 
@@ -291,6 +304,7 @@ impl World {
             failure_grace_s: self.failure_grace_s,
             is_small: self.clients.fills_nodes,
             compresses: self.compresses,
+            has_gateway: self.has_gateways,
         };
         let host = Host::new(&mut self.sim, plan);
         self.hosts.push(host);
@@ -322,6 +336,9 @@ impl World {
         }
         for client in &mut self.database_clients {
             client.act(&self.hosts, &self.seen);
+        }
+        for client in &mut self.gateway_clients {
+            client.act(&self.hosts, self.steps * STEP_MS);
         }
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
             self.clients.act(&self.hosts, &self.seen);
@@ -506,78 +523,6 @@ fn find_world<T>(seed: u64, script: impl FnMut(u64) -> Option<T>) -> T {
 /// The tests with random faults, without and with replicas. Each has a verbose form.
 const SEEDED: [&str; 2] = ["guarantees_hold_under_random_faults", "guarantees_hold_with_replicas"];
 const VERBOSE: [&str; 2] = ["verbose", "verbose_with_replicas"];
-
-/// A test that follows a script.
-struct Script {
-    name: &'static str,
-    /// Number of seeds in a full run.
-    seeds: u64,
-    /// Plays one seed.
-    play: fn(u64),
-}
-
-/// A [`Script`] with the name of its function.
-macro_rules! script {
-    ($module:ident::$name:ident, $seeds:expr) => {
-        Script { name: stringify!($name), seeds: $seeds, play: $module::$name }
-    };
-}
-
-const SCRIPTS: &[Script] = &[
-    script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
-    script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
-    script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
-    script!(caching::fill_leases_keep_stale_values_out_under_random_faults, 6),
-    script!(caching::basic_cache_aside_serves_stale_values, 1),
-    script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
-    script!(databases::databases_keep_their_transactions_under_random_faults, 4),
-    script!(databases::the_first_write_of_a_database_survives_its_owner, 3),
-    script!(databases::the_loss_of_a_database_is_reported, 1),
-    script!(databases::databases_live_apart_and_move_only_when_they_must, 2),
-    script!(duplicate_nodes::copied_directories_harm_nothing, 4),
-    script!(duplicate_nodes::a_copy_replaces_an_isolated_node_after_its_lease, 2),
-    script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
-    script!(drain::undrained_nodes_are_active_members_again, 4),
-    script!(drain::a_node_that_stops_while_it_joins_leaves, 4),
-    script!(drain::a_draining_node_keeps_its_lease, 4),
-    script!(failover::a_crashed_node_is_replaced_in_time, 15),
-    script!(failover::a_crashed_leader_is_replaced_in_time, 15),
-    script!(isolation::a_total_partition_causes_no_failover, 32),
-    script!(isolation::a_frozen_node_keeps_its_keys, 8),
-    script!(isolation::old_keys_never_return_after_the_wait, 2),
-    script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
-    script!(links::a_node_steps_aside_while_its_link_is_cut, 3),
-    script!(links::a_crash_is_no_broken_link, 2),
-    script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
-    script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
-    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
-    script!(operator::no_step_of_an_operator_costs_a_current_copy, 6),
-    script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
-    script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
-    script!(partitions::a_node_that_cannot_send_is_replaced, 2),
-    script!(partitions::a_node_that_cannot_receive_is_replaced, 2),
-    script!(partitions::a_leader_that_cannot_send_is_replaced, 2),
-    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 2),
-    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 2),
-    script!(recovery::returning_voters_join_the_recovered_cluster, 6),
-    script!(recovery::isolated_voters_join_the_recovered_cluster, 15),
-    script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
-    script!(recovery::recovery_fails_while_a_leader_exists, 6),
-    script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
-    script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
-    script!(replacements::replacements_in_a_row_keep_the_quorum_and_all_keys, 3),
-    script!(replicas::no_key_is_lost_with_a_node, 4),
-    script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
-    script!(replicas::no_key_is_lost_with_a_quick_restart, 4),
-    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 4),
-    script!(restarts::any_nodes_restart_together_with_their_keys, 14),
-    script!(restarts::a_restart_of_all_nodes_moves_no_slot, 4),
-    script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
-    script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
-    script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
-    script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
-    script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 2),
-];
 
 /// Runs a test for one seed, in this process.
 fn play_alone(seed: u64, name: &str) {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use larder::base::limits::PEER_CONNECT_MS;
-use larder::peer::transport::net::{BoxFuture, Net, PeerListener, PeerStream};
+use larder::peer::transport::net::{BoxFuture, ByteStream, Net, PeerListener};
 use tokio::time::timeout;
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -16,11 +16,11 @@ pub struct SimNet;
 struct Accept(TcpListener);
 
 impl Net for SimNet {
-    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
             let connecting = timeout(Duration::from_millis(PEER_CONNECT_MS), TcpStream::connect(to));
             let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok(Box::new(stream) as Box<dyn ByteStream>)
         })
     }
 
@@ -38,10 +38,10 @@ impl Net for SimNet {
 }
 
 impl PeerListener for Accept {
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, SocketAddr)>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.0.accept().await?;
-            Ok((Box::new(stream) as Box<dyn PeerStream>, from))
+            Ok((Box::new(stream) as Box<dyn ByteStream>, from))
         })
     }
 

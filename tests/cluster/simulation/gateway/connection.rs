@@ -1,0 +1,92 @@
+//! Both ends of a connection to a simulated gateway. Its bytes take no time, and are never lost.
+
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use larder::hub::Hub;
+use larder::net::transport::ByteStream;
+use larder::server::simulated;
+use tokio::io::{AsyncReadExt, AsyncWrite, DuplexStream, duplex};
+use tokio::sync::{mpsc, watch};
+use tokio::task::{LocalSet, spawn_local};
+
+use crate::frame::Frame;
+
+/// The limits of the kernel: connections that wait to be accepted, and unread bytes in each direction.
+const BACKLOG: usize = 511;
+const SOCKET_BYTES: usize = 64 * 1024;
+
+/// The worker of a simulated process.
+pub struct Gateway {
+    backlog: mpsc::Sender<Box<dyn ByteStream>>,
+    is_suspended: watch::Sender<bool>,
+}
+
+impl Gateway {
+    /// Starts the worker on the current machine.
+    pub fn start(hub: &Arc<Hub>) -> Self {
+        let (backlog, clients) = mpsc::channel(BACKLOG);
+        let (is_suspended, mut changes) = watch::channel(false);
+        // The tasks of this set run only while it is polled.
+        let tasks = LocalSet::new();
+        tasks.spawn_local(simulated::serve(Arc::clone(hub), clients));
+        spawn_local(async move {
+            while changes.wait_for(|is_suspended| !is_suspended).await.is_ok() {
+                tokio::select! {
+                    biased;
+                    _ = changes.wait_for(|is_suspended| *is_suspended) => {}
+                    () = tasks.run_until(pending()) => {}
+                }
+            }
+        });
+        Self { backlog, is_suspended }
+    }
+
+    /// Stops or continues all tasks of the worker.
+    pub fn set_suspended(&self, is_suspended: bool) {
+        self.is_suspended.send_replace(is_suspended);
+    }
+
+    /// Opens a connection; `None` if the backlog is full.
+    pub fn connect(&self) -> Option<Connection> {
+        let (stream, accepted) = duplex(SOCKET_BYTES);
+        self.backlog.try_send(Box::new(accepted)).ok()?;
+        Some(Connection { stream, input: Vec::new() })
+    }
+}
+
+/// The client's end. Dropping it closes the connection.
+pub struct Connection {
+    stream: DuplexStream,
+    input: Vec<u8>,
+}
+
+impl Connection {
+    /// Sends each line as a request, all in one write. If the gateway has closed the connection, the next read shows that.
+    pub fn send(&mut self, lines: &str) {
+        let bytes = format!("{lines}\n").replace('\n', "\r\n").into_bytes();
+        match Pin::new(&mut self.stream).poll_write(&mut Context::from_waker(Waker::noop()), &bytes) {
+            Poll::Ready(Ok(length)) if length == bytes.len() => {}
+            Poll::Ready(Err(_)) => {}
+            _ => panic!("the socket is full"),
+        }
+    }
+
+    /// Takes the next reply; `None` if the gateway has closed the connection instead.
+    pub fn poll_reply(&mut self) -> Poll<Option<Frame>> {
+        loop {
+            let mut used = Vec::new();
+            if let Ok(reply) = Frame::read(&mut self.input.as_slice(), &mut used) {
+                self.input.drain(..used.len());
+                return Poll::Ready(Some(reply));
+            }
+            match pin!(self.stream.read_buf(&mut self.input)).poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(None),
+                Poll::Ready(Ok(_)) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The failure of an owner reaches the clients of other gateways as a pause or a closed connection, never as an error.
+
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
+use crate::case_of;
+use crate::host::NODE_TIMEOUT_MS;
+
+pub fn a_blocked_command_blocks_again_at_the_next_owner(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let queue = scenario.tag_of(scenario.victim);
+    let mut worker = scenario.connect(scenario.survivors[0]);
+    let mut timed = scenario.connect(scenario.survivors[1]);
+    worker.send(&format!("BRPOP {queue} 0"));
+    timed.send(&format!("BZPOPMIN {queue}ranks 1"));
+    scenario.world.pass(DELIVERY_MS);
+    scenario.fail();
+    assert_eq!(scenario.reply(&mut timed), "nil");
+    scenario.check_at_survivor(&format!("LPUSH {queue} job"), &["1"]);
+    assert_eq!(scenario.reply(&mut worker), format!(r#"["{queue}", "job"]"#));
+}
+
+/// Lets the victim fail with each pipeline in flight, on a connection of its own, and compares the replies. `@` is a hash
+/// tag of the victim, and `%` one of the gateway's node.
+fn fail_in_flight(scenario: &mut Scenario, pipelines: &[(&str, &[&str])]) {
+    let far = scenario.tag_of(scenario.victim);
+    let near = scenario.tag_of(scenario.survivors[0]);
+    // This also opens the link.
+    scenario.check_at_survivor(&format!("MSETNX {far}a 1 {far}b 1 {far}c 1"), &["1"]);
+    scenario.world.hosts[scenario.victim].is_busy = true;
+    let mut clients = Vec::new();
+    for (lines, _) in pipelines {
+        let mut client = scenario.connect(scenario.survivors[0]);
+        client.send(&lines.replace('@', &far).replace('%', &near));
+        clients.push(client);
+    }
+    scenario.world.pass(DELIVERY_MS);
+    scenario.fail();
+    scenario.world.hosts[scenario.victim].is_busy = false;
+    for (client, (lines, replies)) in clients.iter_mut().zip(pipelines) {
+        for expected in *replies {
+            assert_eq!(scenario.reply(client), *expected, "{lines}");
+        }
+    }
+}
+
+pub fn idempotent_writes_are_repeated_in_order(seed: u64) {
+    fail_in_flight(
+        &mut Scenario::new(seed),
+        &[
+            ("SET @x 1\nDEL @x\nSET @x 2 EX 100\nGET @x", &["OK", "1", "OK", r#""2""#]),
+            ("GET @a\nUNLINK @b", &[r#""1""#, "1"]),
+            ("MSET @y 1 %y 2\nMGET @y %y", &["OK", r#"["1", "2"]"#]),
+            ("EXPIRE @c 100\nPERSIST @c\nGETEX @c EX 100", &["1", "1", r#""1""#]),
+        ],
+    );
+}
+
+pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let tag = scenario.tag_of(scenario.victim);
+    fail_in_flight(
+        &mut scenario,
+        &[
+            ("INCR %n\nINCR @n\nPING", &["1", CLOSED]),
+            ("SET @lock me NX\nSET @later 1", &[CLOSED]),
+            ("EXPIRE @a 100 NX", &[CLOSED]),
+            ("MULTI\nSET @x 1\nEXEC", &["OK", "QUEUED", CLOSED]),
+            // A repeated read could see the write behind it, and a repeated SET could undo it.
+            ("GET @b\nSET @b 2", &[CLOSED]),
+            ("GETEX @c\nDEL @c", &[CLOSED]),
+            ("SET @y 1\nINCR @y", &[CLOSED]),
+        ],
+    );
+    scenario.wait_for_return();
+    scenario.check_at_survivor(&format!("EXISTS {tag}n {tag}lock {tag}later {tag}x {tag}y"), &["0"]);
+}
+
+pub fn no_write_is_repeated_if_all_wait_for_replicas(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    scenario.check_at_survivor("CONFIG SET cluster-write-acks all", &["OK"]);
+    fail_in_flight(&mut scenario, &[("GET @a", &[r#""1""#]), ("SET @x 1", &[CLOSED]), ("DEL @b", &[CLOSED])]);
+}
+
+/// An error would say that the write has not run.
+pub fn a_lost_write_closes_the_connection_when_its_hold_ends(seed: u64) {
+    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    scenario.check_at_survivor("CONFIG SET gateway-hold-timeout 500", &["OK"]);
+    fail_in_flight(&mut scenario, &[("SET @x 1", &[CLOSED])]);
+}
+
+pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let tags = [0, 1, 2].map(|number| scenario.tag_of(number));
+    let mut clients = Vec::new();
+    for tag in &tags {
+        scenario.check_at_survivor(&format!("HSET {tag}read field value"), &["1"]);
+        for gateway in &scenario.survivors {
+            let lines = format!("HGETALL {tag}read\nSET {tag}{gateway} 1\nDEL {tag}none {tag}other");
+            clients.push((scenario.connect(*gateway), lines, Vec::new()));
+        }
+    }
+    let began_ms = scenario.world.now_ms();
+    let mut failure_ms = Some(began_ms + DELIVERY_MS + scenario.world.rng.below(DELIVERY_MS));
+    // The victim of a freeze returns in this time.
+    while scenario.world.now_ms() < began_ms + FREEZE_MS + NODE_TIMEOUT_MS {
+        for (client, lines, missing) in &mut clients {
+            while let Poll::Ready(reply) = client.poll_reply() {
+                assert_eq!(reply.map(|reply| reply.to_string()).as_deref(), missing.pop(), "{lines}");
+            }
+            if missing.is_empty() {
+                client.send(lines);
+                *missing = vec!["0", "OK", r#"["field", "value"]"#];
+            }
+        }
+        scenario.world.step();
+        if failure_ms.take_if(|at_ms| scenario.world.now_ms() >= *at_ms).is_some() {
+            scenario.fail();
+        }
+    }
+    for (client, _, missing) in &mut clients {
+        while let Some(expected) = missing.pop() {
+            assert_eq!(scenario.reply(client), expected);
+        }
+    }
+}
+
+/// Each client writes 1, 2, 3 and so on. After a timeout, it sends the next number to the other gateway.
+pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
+    const CLIENTS: usize = 10;
+    let mut scenario = Scenario::new(seed);
+    let tag = scenario.tag_of(scenario.victim);
+    scenario.fail();
+    let mut acknowledged = [None; CLIENTS];
+    for number in 0..100 {
+        let mut waiting = Vec::new();
+        for key in (0..CLIENTS).filter(|key| acknowledged[*key].is_none()) {
+            let mut client = scenario.connect(scenario.survivors[(key + number) % 2]);
+            client.send(&format!("SET {tag}{key} {number}"));
+            waiting.push((key, client));
+        }
+        scenario.world.pass(case_of(seed / 4, &[105, 155]));
+        for (key, mut client) in waiting {
+            if let Poll::Ready(reply) = client.poll_reply() {
+                assert_eq!(reply.expect("an open connection").to_string(), "OK");
+                acknowledged[key] = Some(number);
+            }
+        }
+    }
+    for (key, number) in acknowledged.into_iter().enumerate() {
+        let number = number.expect("a write has succeeded");
+        scenario.check_at_survivor(&format!("GET {tag}{key}"), &[&format!("\"{number}\"")]);
+    }
+}
+
+pub fn a_held_request_needs_the_present_permissions(seed: u64) {
+    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let key = scenario.tag_of(scenario.victim);
+    scenario.check_at_survivor("ACL SETUSER shop on nopass ~* +@all", &["OK"]);
+    let mut single = scenario.connect(scenario.survivors[0]);
+    let mut transaction = scenario.connect(scenario.survivors[0]);
+    scenario.fail();
+    scenario.check(&mut single, &format!("AUTH shop any\nSET {key} 1"), &["OK"]);
+    scenario.check(
+        &mut transaction,
+        &format!("AUTH shop any\nMULTI\nINCR {key}\nEXEC"),
+        &["OK", "OK", "QUEUED"],
+    );
+    scenario.check_at_survivor("ACL SETUSER shop resetkeys", &["OK"]);
+    for client in [&mut single, &mut transaction] {
+        let reply = scenario.reply(client);
+        assert!(reply.starts_with("-NOPERM "), "{reply}");
+    }
+    scenario.wait_for_failover();
+    scenario.check_at_survivor(&format!("GET {key}"), &["nil"]);
+}
+
+/// A replica may lack the last SET of the reader, so it must not answer while the primary's node responds.
+pub fn a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let key = scenario.tag_of(scenario.victim);
+    let gateway = scenario.world.hosts[scenario.survivors[0]].node().expect("the process runs");
+    let replica_reads = || gateway.hub().cluster.gateway.replica_reads.load(Ordering::Relaxed);
+    let mut client = scenario.connect(scenario.survivors[0]);
+    scenario.check(&mut client, &format!("SADD {key} member"), &["1"]);
+    scenario.world.hosts[scenario.victim].is_busy = true;
+    client.send(&format!("SCARD {key}"));
+    scenario.world.pass(NODE_TIMEOUT_MS);
+    scenario.world.hosts[scenario.victim].is_busy = false;
+    assert_eq!(scenario.reply(&mut client), "1");
+    assert_eq!(replica_reads(), 0);
+    scenario.fail();
+    scenario.check(&mut client, &format!("SMEMBERS {key}"), &[r#"["member"]"#]);
+    assert_eq!(replica_reads(), 1);
+}

@@ -1,0 +1,119 @@
+//! The gateway in a failure, with clients that pipeline, block, time out, leave and retry at another node.
+//!
+//! - `connection`: runs the production worker of each node, and connects clients to it.
+//! - `dead_gateway`: the node of the clients' gateway fails.
+//! - `dead_owner`: the owner of their keys fails, or is only busy.
+//! - `random`: impatient clients under random faults.
+
+pub mod connection;
+mod dead_gateway;
+mod dead_owner;
+mod random;
+
+use std::task::Poll;
+use std::time::Duration;
+
+use larder::base::slot::slot_of;
+
+use crate::host::NODE_TIMEOUT_MS;
+use crate::{FORM_MS, SETTLE_MS, World, case_of};
+use connection::Connection;
+pub use dead_gateway::*;
+pub use dead_owner::*;
+pub use random::*;
+
+/// The reply that stands for a connection which the gateway has closed.
+const CLOSED: &str = "closed";
+/// Time in which a request reaches the owner, and its write the replica.
+const DELIVERY_MS: u64 = 100;
+/// Duration of a freeze, which outlasts the failover.
+const FREEZE_MS: u64 = 4 * NODE_TIMEOUT_MS;
+
+/// A healthy cluster of three nodes, of which one will fail. By the seed, that is the leader or a follower.
+struct Scenario {
+    world: World,
+    victim: usize,
+    survivors: Vec<usize>,
+    /// Whether [`Self::fail`] kills the victim. Otherwise it freezes it.
+    kills: bool,
+}
+
+impl Scenario {
+    fn new(seed: u64) -> Self {
+        let mut world = World::empty(seed, false);
+        world.has_gateways = true;
+        world.sim.set_max_message_latency(Duration::from_millis(1));
+        let mut world = world.with_hosts(&[true; 3], 1);
+        world.settle(FORM_MS);
+        let pause_ms = world.rng.below(NODE_TIMEOUT_MS);
+        world.pass(pause_ms);
+        let roles = world.roles();
+        let victim = case_of(seed, &[roles.leader, roles.followers[0]]);
+        Self {
+            survivors: world.all_except(&[victim]),
+            world,
+            victim,
+            kills: case_of(seed / 2, &[true, false]),
+        }
+    }
+
+    fn connect(&self, number: usize) -> Connection {
+        self.world.hosts[number].connect().expect("the gateway runs")
+    }
+
+    /// A hash tag, with its braces, whose slot this machine serves.
+    fn tag_of(&self, number: usize) -> String {
+        let served = self.world.hosts[number].served().expect("the node has a lease");
+        let mut tags = (0..).map(|tag| format!("{{{tag}}}"));
+        tags.find(|tag| served.contains(slot_of(tag.as_bytes()))).expect("the node has slots")
+    }
+
+    /// Waits for the next reply, and returns its printed form, or [`CLOSED`].
+    #[track_caller]
+    fn reply(&mut self, client: &mut Connection) -> String {
+        let mut printed = String::new();
+        self.world.wait(SETTLE_MS, "a client gets its reply", |_| {
+            let Poll::Ready(reply) = client.poll_reply() else { return false };
+            printed = reply.map_or(CLOSED.to_owned(), |reply| reply.to_string());
+            true
+        });
+        printed
+    }
+
+    /// Sends the lines as a pipeline, and compares the replies.
+    #[track_caller]
+    fn check(&mut self, client: &mut Connection, lines: &str, replies: &[&str]) {
+        client.send(lines);
+        for expected in replies {
+            assert_eq!(self.reply(client), *expected, "{lines}");
+        }
+    }
+
+    /// As [`Self::check`], on a new connection to a surviving gateway.
+    #[track_caller]
+    fn check_at_survivor(&mut self, lines: &str, replies: &[&str]) {
+        self.check(&mut self.connect(self.survivors[0]), lines, replies);
+    }
+
+    /// Kills or freezes the victim.
+    fn fail(&mut self) {
+        if self.kills {
+            self.world.hosts[self.victim].crash(&mut self.world.sim);
+        } else {
+            self.world.freeze(self.victim, FREEZE_MS);
+        }
+    }
+
+    fn wait_for_failover(&mut self) {
+        self.world.wait(FREEZE_MS, "the survivors serve all slots", |world| world.serve_all(&self.survivors));
+    }
+
+    /// Waits until a frozen victim is a member again, and has had the time to act on its old input.
+    fn wait_for_return(&mut self) {
+        if !self.kills {
+            self.world
+                .wait(SETTLE_MS, "the victim has a lease", |world| world.hosts[self.victim].is_leased());
+        }
+        self.world.pass(NODE_TIMEOUT_MS);
+    }
+}

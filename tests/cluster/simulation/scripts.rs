@@ -1,0 +1,86 @@
+//! The list of the tests that follow a script.
+
+/// A test that follows a script.
+pub struct Script {
+    pub name: &'static str,
+    /// Number of seeds in a full run.
+    pub seeds: u64,
+    /// Plays one seed.
+    pub play: fn(u64),
+}
+
+/// A [`Script`] with the name of its function.
+macro_rules! script {
+    ($module:ident::$name:ident, $seeds:expr) => {
+        Script { name: stringify!($name), seeds: $seeds, play: crate::$module::$name }
+    };
+}
+
+pub const SCRIPTS: &[Script] = &[
+    script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
+    script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
+    script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
+    script!(caching::fill_leases_keep_stale_values_out_under_random_faults, 6),
+    script!(caching::basic_cache_aside_serves_stale_values, 1),
+    script!(clock_steps::replicas_stay_in_sync_through_steps_of_the_clocks, 2),
+    script!(databases::databases_keep_their_transactions_under_random_faults, 4),
+    script!(databases::the_first_write_of_a_database_survives_its_owner, 3),
+    script!(databases::the_loss_of_a_database_is_reported, 1),
+    script!(databases::databases_live_apart_and_move_only_when_they_must, 2),
+    script!(duplicate_nodes::copied_directories_harm_nothing, 4),
+    script!(duplicate_nodes::a_copy_replaces_an_isolated_node_after_its_lease, 2),
+    script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
+    script!(drain::undrained_nodes_are_active_members_again, 4),
+    script!(drain::a_node_that_stops_while_it_joins_leaves, 4),
+    script!(drain::a_draining_node_keeps_its_lease, 4),
+    script!(failover::a_crashed_node_is_replaced_in_time, 15),
+    script!(failover::a_crashed_leader_is_replaced_in_time, 15),
+    script!(gateway::a_gateway_that_wakes_up_executes_no_old_input, 16),
+    script!(gateway::the_workers_of_a_dead_gateway_take_no_jobs, 4),
+    script!(gateway::a_gateway_that_only_lacks_its_lease_keeps_its_clients, 4),
+    script!(gateway::a_blocked_command_blocks_again_at_the_next_owner, 16),
+    script!(gateway::idempotent_writes_are_repeated_in_order, 16),
+    script!(gateway::other_writes_close_the_connection_after_the_earlier_replies, 16),
+    script!(gateway::no_write_is_repeated_if_all_wait_for_replicas, 4),
+    script!(gateway::a_lost_write_closes_the_connection_when_its_hold_ends, 4),
+    script!(gateway::busy_cache_clients_notice_only_a_pause, 8),
+    script!(gateway::a_held_write_is_dropped_when_its_client_leaves, 8),
+    script!(gateway::a_held_request_needs_the_present_permissions, 4),
+    script!(gateway::a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one, 4),
+    script!(gateway::no_write_runs_twice_or_despite_an_error_under_random_faults, 4),
+    script!(isolation::a_total_partition_causes_no_failover, 32),
+    script!(isolation::a_frozen_node_keeps_its_keys, 8),
+    script!(isolation::old_keys_never_return_after_the_wait, 2),
+    script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
+    script!(links::a_node_steps_aside_while_its_link_is_cut, 3),
+    script!(links::a_crash_is_no_broken_link, 2),
+    script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
+    script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
+    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
+    script!(operator::no_step_of_an_operator_costs_a_current_copy, 6),
+    script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
+    script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
+    script!(partitions::a_node_that_cannot_send_is_replaced, 2),
+    script!(partitions::a_node_that_cannot_receive_is_replaced, 2),
+    script!(partitions::a_leader_that_cannot_send_is_replaced, 2),
+    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 2),
+    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 2),
+    script!(recovery::returning_voters_join_the_recovered_cluster, 6),
+    script!(recovery::isolated_voters_join_the_recovered_cluster, 15),
+    script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
+    script!(recovery::recovery_fails_while_a_leader_exists, 6),
+    script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
+    script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
+    script!(replacements::replacements_in_a_row_keep_the_quorum_and_all_keys, 3),
+    script!(replicas::no_key_is_lost_with_a_node, 4),
+    script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
+    script!(replicas::no_key_is_lost_with_a_quick_restart, 4),
+    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 4),
+    script!(restarts::any_nodes_restart_together_with_their_keys, 14),
+    script!(restarts::a_restart_of_all_nodes_moves_no_slot, 4),
+    script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
+    script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
+    script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
+    script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
+    script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 2),
+];
