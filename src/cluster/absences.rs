@@ -148,7 +148,14 @@ impl Absences {
         };
         let wait_s =
             if state == MembershipState::Restarting { grace.with_snapshot_s() } else { grace.failure_s };
-        NewAbsence { id: member.id, joined_at: member.joined_at, state, since_ms: wall_ms, wait_s }
+        NewAbsence {
+            id: member.id,
+            joined_at: member.joined_at,
+            state,
+            since_ms: wall_ms,
+            wait_s,
+            has_failed: true,
+        }
     }
 
     /// The change that ends a wait whose time is over, if there is one.

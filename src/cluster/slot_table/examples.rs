@@ -66,7 +66,7 @@ pub fn absent(table: &SlotTable, numbers: &[u8], state: MembershipState, wait_s:
     let begin = |number: &u8| {
         let id = member(*number).id;
         let joined_at = table.member(id).map_or(0, |known| known.joined_at);
-        NewAbsence { id, joined_at, state, since_ms: 0, wait_s }
+        NewAbsence { id, joined_at, state, since_ms: 0, wait_s, has_failed: state == MembershipState::Active }
     };
     TableChange::SetAbsent(numbers.iter().map(begin).collect())
 }

@@ -85,6 +85,8 @@ pub struct Absence {
     pub wait_s: u32,
     /// The table forgets the member after the wait, because another node or an operator has replaced it.
     pub is_replaced: bool,
+    /// The leader has declared the member dead, because its lease had expired. Otherwise it has announced its stop.
+    pub has_failed: bool,
 }
 
 /// Node in the slot table.

@@ -27,9 +27,27 @@ pub struct NewAbsence {
     pub since_ms: u64,
     /// See [`Absence::wait_s`].
     pub wait_s: u32,
+    /// See [`Absence::has_failed`].
+    pub has_failed: bool,
 }
 
 impl SlotTable {
+    /// Whether this process was declared dead, and has not returned.
+    pub fn lists_as_dead(&self, process: NodeProcess) -> bool {
+        let member = self.member(process.id).filter(|member| member.process() == process);
+        member.and_then(|member| member.absence).is_some_and(|absence| absence.has_failed)
+    }
+
+    /// The processes that were declared dead or replaced since an earlier table, also if they have returned.
+    pub fn deaths_since(&self, earlier: &Self) -> impl Iterator<Item = NodeProcess> {
+        let has_died = |known: &&Member| match self.member(known.id) {
+            Some(member) => member.joined_at != known.joined_at || self.lists_as_dead(known.process()),
+            // Only a draining member leaves by itself.
+            None => known.state != MembershipState::Draining,
+        };
+        earlier.present().filter(has_died).map(Member::process)
+    }
+
     pub(super) fn bootstrap(
         &mut self,
         cluster: ClusterId,
@@ -153,14 +171,14 @@ impl SlotTable {
     /// Executes [`SetAbsent`](super::TableChange::SetAbsent).
     pub(super) fn set_absent(&mut self, absences: &[NewAbsence]) -> Result<(), ChangeError> {
         let mut changed = Vec::new();
-        for &NewAbsence { id, joined_at, state, since_ms, wait_s } in absences {
+        for &NewAbsence { id, joined_at, state, since_ms, wait_s, has_failed } in absences {
             let is_meant =
                 |at: &usize| self.members[*at].joined_at == joined_at && self.members[*at].is_present();
             let Some(at) = self.index_of(id).filter(is_meant) else { continue };
             let is_replaced = state == MembershipState::Draining;
             self.members[at].state = state;
             self.members[at].absence =
-                Some(Absence { version: self.version + 1, since_ms, wait_s, is_replaced });
+                Some(Absence { version: self.version + 1, since_ms, wait_s, is_replaced, has_failed });
             // A node without a directory restarts as a new one, which may have joined already.
             let is_successor =
                 |other: &&Member| other.joined_at > joined_at && has_place_of(other, &self.members[at]);

@@ -169,8 +169,14 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
     }
     let Some(own) = node.listed().filter(|_| node.is_leased()) else { return };
     let wait_s = if keeps_keys { configured_grace(node).with_snapshot_s() } else { 0 };
-    let absence =
-        NewAbsence { id: own.id, joined_at: own.joined_at, state, since_ms: node.clock().wall_ms(), wait_s };
+    let absence = NewAbsence {
+        id: own.id,
+        joined_at: own.joined_at,
+        state,
+        since_ms: node.clock().wall_ms(),
+        wait_s,
+        has_failed: false,
+    };
     // Without it, the leader records the absence when the lease has expired.
     if node.tables().submit(TableChange::SetAbsent(vec![absence])).await.is_ok() {
         // It stays a voter, unless it is the only one.

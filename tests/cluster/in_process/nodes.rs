@@ -159,7 +159,8 @@ pub fn commit(table: &mut SlotTable, change: &TableChange) {
 #[track_caller]
 pub fn declare_dead(table: &mut SlotTable, id: NodeId, wait_s: u32) {
     let joined_at = table.member(id).expect("a member").joined_at;
-    let absence = NewAbsence { id, joined_at, state: MembershipState::Active, since_ms: 0, wait_s };
+    let absence =
+        NewAbsence { id, joined_at, state: MembershipState::Active, since_ms: 0, wait_s, has_failed: true };
     commit(table, &TableChange::SetAbsent(vec![absence]));
 }
 

@@ -350,7 +350,14 @@ impl Absences {
             let membership =
                 if self.has(Rule::KeepStoppedCopies) { membership } else { MembershipState::Active };
             let is_silent = state.member(*node).is_present() && !self.is_working(state, *node);
-            is_silent.then_some(NewAbsence { id, joined_at, state: membership, since_ms: 0, wait_s })
+            is_silent.then_some(NewAbsence {
+                id,
+                joined_at,
+                state: membership,
+                since_ms: 0,
+                wait_s,
+                has_failed: true,
+            })
         };
         let absences = nodes.iter().map(absence).collect::<Option<_>>()?;
         let mut table = SlotTable::clone(&state.table.0);
