@@ -60,6 +60,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(WRITE | FAST)
         .keys(CHANGED_KEY)
         .value_use(ValueUse::IfProtected)
+        .idempotent()
         .group(CommandGroup::Generic)
         .since("2.2.0")
         .complexity("O(1).")
@@ -103,6 +104,8 @@ const fn setter(
         .arity(-3)
         .flags(WRITE | FAST)
         .keys(CHANGED_KEY)
+        // Further arguments are conditions.
+        .idempotent_if(|args| args.len() == 3)
         .group(CommandGroup::Generic)
         .since(since)
         .complexity("O(1).")

@@ -56,6 +56,7 @@ impl SpecBuilder {
                 multi: MultiRule::Queue,
                 gateway: GatewayRule::ThisNode,
                 acks: AckRule::Held,
+                is_idempotent: |_| false,
                 blocking: None,
                 script: None,
                 secret_args: None,
@@ -202,6 +203,17 @@ impl SpecBuilder {
     /// Sets whether the reply waits for the replicas. By default that of a write does.
     pub(crate) const fn acks(mut self, rule: AckRule) -> Self {
         self.spec.acks = rule;
+        self
+    }
+
+    /// Marks all requests of a write as [idempotent](Spec::is_idempotent).
+    pub(crate) const fn idempotent(self) -> Self {
+        self.idempotent_if(|_| true)
+    }
+
+    /// As [`Self::idempotent`], for some requests.
+    pub(crate) const fn idempotent_if(mut self, is_idempotent: fn(Args<'_>) -> bool) -> Self {
+        self.spec.is_idempotent = is_idempotent;
         self
     }
 

@@ -12,7 +12,7 @@ pub const OW: KeyFlags = 1 << 2;
 /// Deletes the key.
 pub(crate) const RM: KeyFlags = 1 << 3;
 /// Returns, copies or uses the user's data in the value.
-pub(crate) const ACCESS: KeyFlags = 1 << 4;
+pub const ACCESS: KeyFlags = 1 << 4;
 /// Changes data in the value.
 pub const UPDATE: KeyFlags = 1 << 5;
 /// Adds data without changing what exists.

@@ -217,6 +217,9 @@ pub struct Spec {
     pub multi: MultiRule,
     pub gateway: GatewayRule,
     pub acks: AckRule,
+    /// Whether a request of this write leaves the same data if it runs twice, and has no condition whose outcome the
+    /// client needs. The gateway repeats such a request after a failover.
+    pub is_idempotent: fn(Args<'_>) -> bool,
     /// Present exactly if the command can block.
     pub blocking: Option<BlockingRule>,
     /// Present exactly if the command runs a script.
