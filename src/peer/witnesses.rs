@@ -45,6 +45,7 @@ pub(crate) async fn ask_when_wanted(node: Arc<Node>) {
             let last = last_asked.entry(id).or_default();
             if *last < question && busy.insert(id) {
                 *last = question;
+                witnesses.record_request(id, node.clock().mono_ns());
                 requests.spawn(ask(Arc::clone(&node), id, question));
             }
         }

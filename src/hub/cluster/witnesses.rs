@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
+use larder_base::lock::Mutex;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::witnesses::Statement;
 
@@ -36,6 +38,8 @@ pub struct Witnesses {
     last_for_members: AtomicU64,
     has_question: Notify,
     statements: watch::Sender<Statements>,
+    /// For each member that owes a statement, the monotonic time at which it was first asked.
+    asked_ns: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Witnesses {
@@ -67,13 +71,27 @@ impl Witnesses {
         }
     }
 
+    /// Records that a member is being asked, at this monotonic time.
+    pub fn record_request(&self, id: NodeId, now_ns: u64) {
+        self.asked_ns.lock().entry(id).or_insert(now_ns);
+    }
+
+    /// The time for which a member has owed a statement.
+    pub fn silence_of(&self, id: NodeId, now_ns: u64) -> Duration {
+        Duration::from_nanos(
+            self.asked_ns.lock().get(&id).map_or(0, |asked_ns| now_ns.saturating_sub(*asked_ns)),
+        )
+    }
+
     /// Records the statement of a member that was asked after `question`.
     pub fn record(&self, id: NodeId, question: u64, statement: Statement) {
+        self.asked_ns.lock().remove(&id);
         self.statements.send_modify(|statements| drop(statements.0.insert(id, (question, statement))));
     }
 
     /// Forgets the statements of former members.
     pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.asked_ns.lock().retain(|id, _| is_member(*id));
         self.statements.send_if_modified(|statements| {
             statements.0.retain(|id, _| is_member(*id));
             false
