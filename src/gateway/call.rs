@@ -75,8 +75,17 @@ pub(crate) enum CallOutcome {
     Refused(Refusal),
     /// The upstream failed before any byte of the request was sent.
     Unsent,
-    /// The upstream failed after the request was sent, so its effect is unknown.
+    /// The request was sent, and the other node has closed the link or was declared dead. Its effect is unknown.
     Lost,
+    /// As `Lost`, but this node has given the link up. So the request may still run.
+    TimedOut,
+}
+
+impl CallOutcome {
+    /// Whether the upstream failed after the request was sent.
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(self, Self::Lost | Self::TimedOut)
+    }
 }
 
 /// Forwarded request that the client waits for.
@@ -135,12 +144,12 @@ impl UpstreamCall {
 
     /// Whether the upstream failed after the request was sent.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(*self.outcome.borrow(), CallOutcome::Lost)
+        self.outcome.borrow().is_unknown()
     }
 
     /// Whether its upstream has failed.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(*self.outcome.borrow(), CallOutcome::Unsent | CallOutcome::Lost)
+        matches!(*self.outcome.borrow(), CallOutcome::Unsent | CallOutcome::Lost | CallOutcome::TimedOut)
     }
 
     /// Whether its upstream has been silent for long, and has not answered it since.

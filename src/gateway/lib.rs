@@ -12,7 +12,7 @@
 //! `command::core::link`.
 //!
 //! Invariants:
-//! - A write with an unknown result is never sent again, except for a flush or a purge.
+//! - A write with an unknown result never gets an error. It is repeated if that is harmless, or else its connection closes.
 //! - Every other request that finds no node is held, until `command::cluster::gateway::Hold` ends its wait.
 //! - No reply overtakes an earlier one.
 //! - Commands of one connection on one slot keep their order, also while the slot migrates.
@@ -21,10 +21,10 @@
 //! - `pipeline`: the forwarded requests of one client, in order.
 //! - `pending`: one forwarded request and its parts.
 //! - `account`: the memory that the gateway holds for a client.
-//! - `retry`: the decision between a retry and an error.
+//! - `failure`, `retry`: the table of what follows a failed attempt, and its application.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
-//! - `link`, `link_socket`, `upstream`, `reply_buffer`, `pool`: connections to other nodes.
+//! - `link`, `upstream`, `pool`: connections to other nodes.
 //! - `context`, `call`: access to the worker, and the result of a request.
 //! - `script_sync`: scripts that other nodes lack.
 //! - `feeds`: invalidations of other nodes, for clients that cache keys.
@@ -34,15 +34,14 @@
 mod account;
 mod call;
 mod context;
+mod failure;
 mod feeds;
 mod link;
-mod link_socket;
 mod local;
 mod pending;
 mod pipeline;
 mod pool;
 mod remote_blocking;
-mod reply_buffer;
 mod retry;
 mod script_sync;
 mod transfer;
@@ -56,7 +55,7 @@ use tokio::time::sleep;
 
 pub use crate::context::GatewayContext;
 use crate::feeds::maintain_feeds;
-pub use crate::link_socket::LinkSocket;
+pub use crate::link::socket::LinkSocket;
 pub use crate::pipeline::Pipeline;
 pub use crate::pool::UpstreamPool;
 use larder_base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};

@@ -11,16 +11,20 @@ use crate::call::{ReplyNotifier, UpstreamCall};
 use crate::link::Caller;
 use crate::retry::check_hold;
 use crate::upstream::Upstream;
+use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
+use larder_command::core::registry::{self, Command};
 use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
+use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
+use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Approximate size of the message that precedes a part whose keys are cached.
 const TRACK_REQUEST_BYTES: usize = 80;
@@ -64,6 +68,10 @@ pub(crate) struct RequestPart {
     pub user: Option<Rc<Caller>>,
     /// It has been sent as a hedged read, so further attempts wait for the time of a retry.
     pub is_hedged: bool,
+    /// An attempt has failed for lack of a node or a lease, and not only because the slot was migrating.
+    pub has_met_outage: bool,
+    /// It is a write, and an attempt has had an unknown result.
+    pub may_have_written: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Unix time of the last attempt to send or run it; 0 before the first.
@@ -94,6 +102,8 @@ impl RequestPart {
             client: None,
             user: None,
             is_hedged: false,
+            has_met_outage: false,
+            may_have_written: false,
             redirects: 0,
             tried_ms: 0,
             held_since_ms: 0,
@@ -126,6 +136,31 @@ impl RequestPart {
             }
         };
         self.state = PartState::Sent(call);
+    }
+
+    /// Passes its first command to `read`.
+    pub(crate) fn with_command<T>(&self, mut read: impl FnMut(&'static Command, Args<'_>) -> T) -> Option<T> {
+        self.find_in_commands(|command, args| Some(read(command, args)))
+    }
+
+    /// Passes its commands to `find`, until that has a result. The messages of the link are no commands.
+    pub(crate) fn find_in_commands<T>(
+        &self,
+        mut find: impl FnMut(&'static Command, Args<'_>) -> Option<T>,
+    ) -> Option<T> {
+        let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
+        let mut scanner = Scanner::new();
+        let mut rest = &self.bytes[..];
+        while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
+            let args = scanner.args(rest);
+            if let Ok(command) = registry::table().resolve(args)
+                && let Some(found) = find(command, args)
+            {
+                return Some(found);
+            }
+            rest = &rest[consumed_bytes..];
+        }
+        None
     }
 
     /// Reply of a completed part.
@@ -195,6 +230,18 @@ impl PendingRequest {
     /// Creates a request with a single part, whose reply is passed on unchanged.
     pub(crate) fn single(kind: RequestKind, part: RequestPart, writes: bool) -> Self {
         Self::new(kind, smallvec![part], MergeRule::AsIs, writes)
+    }
+
+    /// The parts whose last attempt has an unknown result, until that outcome is taken.
+    pub(crate) fn lost_parts(&self) -> impl Iterator<Item = &RequestPart> {
+        self.parts.iter().filter(|part| matches!(&part.state, PartState::Sent(call) if call.is_lost()))
+    }
+
+    /// Whether a part waits for its next attempt after an outage.
+    pub(crate) fn is_held_by_outage(&self) -> bool {
+        self.parts
+            .iter()
+            .any(|part| part.has_met_outage && matches!(part.state, PartState::Unsent | PartState::Deferred))
     }
 
     /// Counts its parts for the client, and those that will be sent `later`.

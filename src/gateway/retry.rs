@@ -1,108 +1,123 @@
-//! Retry policy: decides whether a failed part is held and sent again, or which error it gets.
+//! Applies the table of [`failure`](super::failure) to the parts of requests, and checks a part before it is sent again.
+
+use std::collections::HashSet;
 
 use crate::account::PartReply;
 use crate::call::CallOutcome;
+use crate::context::GatewayContext;
+use crate::failure::{Action, Failure, RequestClass, action};
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use larder_base::limits::GATEWAY_REDIRECTS_MAX;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::Member;
+use larder_command::acl;
+use larder_command::acl::check::AclRequest;
 use larder_command::cluster::gateway::{Hold, MergeRule};
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::keys::for_each_key;
 use larder_command::core::link::Refusal;
+use larder_command::core::spec::key_spec::ACCESS;
+use larder_config::choices::WriteAcks;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
 use larder_resp::error::Error;
 use larder_resp::reply::Proto;
 
-/// Longest hold for a client that leaves. It has probably timed out, and a late write could undo a newer one of its next
-/// connection. But a client that only has nothing more to send must get through a migration.
-pub(crate) const LEAVING_HOLD_MS: u64 = 500;
+/// No reply to a request would be true, so its connection must close in place of one.
+pub(crate) struct MustClose;
 
-/// Reply to a write with an unknown result.
-pub(crate) const REPLY_LOST: &[u8] =
-    b"-ERR The gateway lost the connection to the node that serves this slot. \
-    The command may or may not have been executed\r\n";
-
-/// Facts about the request that the decision depends on.
+/// Facts about a request that the fate of its failed parts depends on.
 pub(crate) struct RetryPolicy<'a> {
     pub view: &'a RoutingView,
     pub proto: Proto,
     pub kind: RequestKind,
-    /// Whether it may change data.
-    pub writes: bool,
-    /// Whether it covers slots in rounds.
-    pub has_rounds: bool,
-    /// Whether its client has closed its side, or the server shuts down.
-    pub is_leaving: bool,
+    pub class: RequestClass,
 }
 
 impl RetryPolicy<'_> {
-    /// Decides about a part without an ordinary reply.
+    /// Returns the next state of a part without an ordinary reply.
     pub(crate) fn decide(
         &self,
         worker: &WorkerLocal,
         part: &mut RequestPart,
-        outcome: CallOutcome,
-    ) -> PartState {
-        debug_assert!(
-            !matches!(outcome, CallOutcome::Pending | CallOutcome::Reply(_)),
-            "only a part that has failed is retried"
-        );
-        let now_ms = worker.state.now_ms;
-        match (self.kind, &outcome) {
-            // The write may have run, and must not run twice. Only a flush or purge, which has rounds, is repeated:
-            // that causes no more than misses.
-            (_, CallOutcome::Lost) if self.writes && !self.has_rounds => {
-                increment(&worker.hub.cluster.gateway.errors);
-                return PartState::Done(PartReply::short(REPLY_LOST));
+        outcome: &CallOutcome,
+    ) -> Result<PartState, MustClose> {
+        let failure = match *outcome {
+            // Nodes with different tables may name each other. After too many redirects the part is held like any other.
+            CallOutcome::Refused(Refusal::Moved(owner)) if part.redirects < GATEWAY_REDIRECTS_MAX => {
+                Failure::Moved(owner)
             }
-            // On another upstream the transaction would run without its watch. So it fails as after a conflict.
-            (RequestKind::ExecAfterWatch, _) => {
+            CallOutcome::Refused(Refusal::SlotBusy) => Failure::Busy,
+            CallOutcome::Lost => Failure::Lost,
+            CallOutcome::TimedOut => Failure::TimedOut,
+            _ => Failure::NotServed,
+        };
+        Ok(match action(failure, self.class) {
+            Action::Close => return Err(MustClose),
+            Action::AbortTransaction => {
                 let null: &[u8] = if self.proto == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
-                return PartState::Done(PartReply::short(null));
+                PartState::Done(PartReply::short(null))
             }
-            _ => {}
-        }
-        if matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy)) {
-            // A script holds the slot, which is no outage. The other node ends the wait with an error if it takes too
-            // long.
-            part.held_since_ms = 0;
-            return PartState::Unsent;
-        }
-        // Nodes with different tables may name each other. After too many redirects the part is held like any other.
-        if let CallOutcome::Refused(Refusal::Moved(owner)) = outcome
-            && part.redirects < GATEWAY_REDIRECTS_MAX
-        {
-            part.redirects += 1;
-            // An owner that is no member here yet gets the part when this node has the next table.
-            part.moved_to = self.view.table.member(owner).map(|member| member.peer_address);
-            // The part may wait long behind earlier ones of its slot, and the slot may move again in that time.
-            part.held_since_ms = 0;
-            return PartState::Unsent;
-        }
-        if self.has_rounds {
-            // The next round asks the owner that the slots have by then.
-            return if part.tried_ms == 0 {
+            Action::AwaitScript => {
+                // This is no outage. The other node ends the wait with an error if it takes too long.
+                part.held_since_ms = 0;
                 PartState::Unsent
-            } else {
-                PartState::failed(&Error::ClusterDown)
-            };
-        }
+            }
+            Action::Redirect(owner) => {
+                part.redirects += 1;
+                // An owner that is no member here yet gets the part when this node has the next table.
+                part.moved_to = self.view.table.member(owner).map(|member| member.peer_address);
+                // The part may wait long behind earlier ones of its slot, and the slot may move again in that time.
+                part.held_since_ms = 0;
+                PartState::Unsent
+            }
+            // The parts of a new round have had no attempt yet.
+            Action::NextRound if part.tried_ms == 0 => PartState::Unsent,
+            Action::NextRound => PartState::failed(&Error::ClusterDown),
+            Action::Hold => self.hold(worker, part, outcome)?,
+        })
+    }
+
+    fn hold(
+        &self,
+        worker: &WorkerLocal,
+        part: &mut RequestPart,
+        outcome: &CallOutcome,
+    ) -> Result<PartState, MustClose> {
+        let now_ms = worker.state.now_ms;
+        let has_link_failed =
+            matches!(part.state, PartState::Sent(_)) && !matches!(outcome, CallOutcome::Refused(_));
+        part.has_met_outage |=
+            has_link_failed || matches!(outcome, CallOutcome::Refused(Refusal::ClusterDown));
+        part.may_have_written |= outcome.is_unknown() && self.class != RequestClass::Read;
         if part.held_since_ms == 0 {
             // An ordinary request is answered at once, so its time in a silent link belongs to the outage.
-            let has_waited = self.kind == RequestKind::Ordinary && matches!(part.state, PartState::Sent(_));
-            let is_refused = matches!(outcome, CallOutcome::Refused(_));
-            part.held_since_ms = if has_waited && !is_refused { part.tried_ms } else { now_ms };
-        }
-        if self.is_leaving && now_ms >= part.held_since_ms + LEAVING_HOLD_MS {
-            return PartState::failed(&Error::SlotNotServed);
+            let has_waited = self.kind == RequestKind::Ordinary && has_link_failed;
+            part.held_since_ms = if has_waited { part.tried_ms } else { now_ms };
         }
         match check_hold(&worker.hub, Hold { target: part.target, since_ms: part.held_since_ms }, now_ms) {
-            Ok(()) => PartState::Unsent,
-            Err(error) => PartState::failed(&error),
+            Ok(()) => Ok(PartState::Unsent),
+            Err(error) => refuse(part, &error),
         }
     }
+}
+
+/// Ends a part with an error, which tells the client that it has had no effect.
+pub(crate) fn refuse(part: &RequestPart, error: &Error) -> Result<PartState, MustClose> {
+    if part.may_have_written { Err(MustClose) } else { Ok(PartState::failed(error)) }
+}
+
+/// The error for a part whose user has lost a permission during the wait. The other node cannot check that, because a link
+/// has no user.
+pub(crate) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Option<Error> {
+    let WorkerLocal { hub, state, .. } = &*context.worker;
+    if acl::check::is_unrestricted(state, context.session) {
+        return None;
+    }
+    part.find_in_commands(|command, args| {
+        acl::check::check(hub, state, context.session, AclRequest::top_level(command, args)).err()
+    })
 }
 
 /// As [`Hold::check`], and counts the error.
@@ -141,35 +156,87 @@ pub(crate) fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest
     }
 }
 
-/// Fails the parts of a request that this thread will not receive a reply for.
-pub(crate) fn fail_unanswered(hub: &Hub, request: &mut PendingRequest) {
-    for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
-        increment(&hub.cluster.gateway.errors);
-        part.state = PartState::Done(PartReply::short(REPLY_LOST));
+/// Returns the class of each pending request, in their order. Call it before their outcomes are taken.
+pub(crate) fn classify<'a>(
+    pending: impl DoubleEndedIterator<Item = &'a PendingRequest>,
+    acks: WriteAcks,
+) -> Vec<RequestClass> {
+    let mut later = LaterWrites::default();
+    let mut classes = Vec::new();
+    // The order is reversed, so that each request meets the writes that were sent after it.
+    for request in pending.rev() {
+        let mut class = class_of(request, acks);
+        if request.lost_parts().any(|part| later.conflict_with(part, request.writes)) {
+            class = RequestClass::Unrepeatable;
+        }
+        if request.writes {
+            for part in request.lost_parts() {
+                later.add(part, class);
+            }
+        }
+        classes.push(class);
+    }
+    classes.reverse();
+    classes
+}
+
+/// The class of a request by itself.
+fn class_of(request: &PendingRequest, acks: WriteAcks) -> RequestClass {
+    // A write is repeated only once, because it may itself be the reason why the other node closes the link.
+    let may_repeat = |part: &RequestPart| {
+        !part.may_have_written
+            && part.with_command(|command, args| (command.spec.is_idempotent)(args)) == Some(true)
+    };
+    match request.kind {
+        RequestKind::ExecAfterWatch => RequestClass::Watched { writes: request.writes },
+        _ if request.coverage.is_some() => RequestClass::AllSlots,
+        _ if !request.writes => RequestClass::Read,
+        // Another client may write between the two runs, and the key would no longer be linearizable.
+        _ if acks == WriteAcks::All => RequestClass::Unrepeatable,
+        RequestKind::Blocking => RequestClass::BlockedWrite,
+        _ if request.lost_parts().all(may_repeat) => RequestClass::IdempotentWrite,
+        _ => RequestClass::Unrepeatable,
     }
 }
 
-/// Fails reads whose upstream was lost if a later write on the same slot may have been executed. A retry would
-/// return data from after that write. The read gets the same error as the write.
-pub(crate) fn fail_overtaken_reads<'a>(
-    worker: &WorkerLocal,
-    pending: impl DoubleEndedIterator<Item = &'a mut PendingRequest>,
-) {
-    let mut lost = SlotSet::default();
-    // The order is reversed, so that each read meets the writes that were sent after it.
-    for request in pending.rev() {
-        for part in &mut request.parts {
-            let Some(slot) = part.slot() else { continue };
-            let PartState::Sent(call) = &part.state else { continue };
-            if !call.is_lost() {
-                continue;
-            }
-            if request.writes {
-                lost.insert(slot);
-            } else if lost.contains(slot) {
-                increment(&worker.hub.cluster.gateway.errors);
-                part.state = PartState::Done(PartReply::short(REPLY_LOST));
-            }
+/// The writes that a connection has sent after some request, and that may have run.
+#[derive(Default)]
+struct LaterWrites {
+    /// The keys of those that will be repeated.
+    repeated_keys: HashSet<Vec<u8>>,
+    /// The slots of the others.
+    slots: SlotSet,
+}
+
+impl LaterWrites {
+    fn add(&mut self, part: &RequestPart, class: RequestClass) {
+        if class == RequestClass::IdempotentWrite {
+            part.with_command(|command, args| {
+                for_each_key(command.spec, args, |at, _| {
+                    self.repeated_keys.insert(args[at].to_vec());
+                })
+            });
+        } else if let Some(slot) = part.slot() {
+            self.slots.insert(slot);
         }
+    }
+
+    /// Whether a second run of this earlier part could return their data, or undo one of them for good.
+    fn conflict_with(&self, part: &RequestPart, writes: bool) -> bool {
+        if part.slot().is_some_and(|slot| self.slots.contains(slot)) {
+            return true;
+        }
+        if self.repeated_keys.is_empty() {
+            return false;
+        }
+        let reads_their_keys = part.with_command(|command, args| {
+            let mut is_read = false;
+            let visited = for_each_key(command.spec, args, |at, flags| {
+                is_read |= (!writes || flags & ACCESS != 0) && self.repeated_keys.contains(&args[at]);
+            });
+            // DBSIZE, a transaction or SORT with a pattern may read any key.
+            is_read || visited.is_err() || !command.spec.has_keys() || command.spec.hidden_keys.is_some()
+        });
+        reads_their_keys.unwrap_or(true)
     }
 }

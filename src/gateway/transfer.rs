@@ -2,7 +2,7 @@
 //!
 //! A task of its own executes the steps of [`KeyTransfer`], also if the client disconnects. Attempts end
 //! [`CHANGES_MAX_MS`] after the first change of the source, or with the hold of a slot. After a lost connection the result of a write is
-//! unknown, so that the client gets an error.
+//! unknown, so the client's connection closes.
 //!
 //! The value counts for the client as long as the task holds it. Large values wait for their turn, so that many clients do
 //! not exceed `maxmemory-clients` together.
@@ -19,15 +19,16 @@ use tokio::time::sleep;
 use crate::account::{Charge, PartReply};
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::pool::{UpstreamPool, Watcher};
-use crate::retry::{LEAVING_HOLD_MS, REPLY_LOST, check_hold};
+use crate::retry::check_hold;
 use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{
     Hold, KeyTransfer, PartTarget, SourceValue, TIME_REQUEST, read_integer, read_time_ms,
 };
-use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE};
+use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE, Refusal};
 use larder_hub::cluster::counters::increment;
+use larder_hub::cluster::fencing::Fence;
 use larder_resp::reply::Proto;
 
 /// Time for which the copy is repeated while other clients change the source.
@@ -43,8 +44,10 @@ const NO_ROOM: &[u8] =
 
 /// Reason why a step has no result.
 enum StepError {
-    /// The step was not executed.
+    /// The step was not executed, because its slot is migrating, busy or not placed yet.
     Retry,
+    /// The step has changed nothing, for lack of a node or a lease.
+    Outage,
     /// The source has changed since it was read.
     Changed,
     /// The connection broke, so the step may have been executed.
@@ -63,6 +66,7 @@ pub(crate) fn start(
     let call = UpstreamCall::new(client);
     let result = Rc::clone(&call);
     let client = Rc::clone(client);
+    let fence = pool.hub.cluster.fences.own();
     spawn_local(async move {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         let notifier = ReplyNotifier::new(waker, Rc::clone(&client.account));
@@ -72,6 +76,7 @@ pub(crate) fn start(
             pool: &pool,
             notifier,
             transfer,
+            fence,
             slot,
             source: None,
             turn: None,
@@ -79,7 +84,7 @@ pub(crate) fn start(
         };
         let has_left = || client.is_leaving.get() || Rc::strong_count(&result) == 1;
         let reply = run.finish(has_left).await;
-        result.complete(CallOutcome::Reply(PartReply::short(reply)));
+        result.complete(reply.map_or(CallOutcome::Lost, |reply| CallOutcome::Reply(PartReply::short(reply))));
     });
     call
 }
@@ -88,6 +93,7 @@ struct TransferRun<'a> {
     pool: &'a Rc<UpstreamPool>,
     notifier: Rc<ReplyNotifier>,
     transfer: KeyTransfer,
+    fence: Fence,
     /// The slot of the last step.
     slot: Slot,
     /// Connection that watches the source.
@@ -99,42 +105,41 @@ struct TransferRun<'a> {
 }
 
 impl TransferRun<'_> {
-    /// Repeats the steps until they succeed or fail for good. Returns the reply. `has_left` asks about the client.
-    async fn finish(&mut self, has_left: impl Fn() -> bool) -> Vec<u8> {
+    /// Repeats the steps until they succeed or fail for good. Returns the reply, or `None` if the connection must close.
+    /// `has_left` asks about the client.
+    async fn finish(&mut self, has_left: impl Fn() -> bool) -> Option<Vec<u8>> {
         let hub = &self.pool.hub;
         let mut held_since_ms = None;
+        let mut has_met_outage = false;
         let mut first_change_ms = None;
         loop {
             let attempt = self.attempt().await;
             let now_ms = hub.clock.wall_ms();
             match attempt {
-                Ok(reply) | Err(StepError::Failed(reply)) => return reply,
-                Err(StepError::Lost) => {
-                    increment(&hub.cluster.gateway.errors);
-                    return REPLY_LOST.to_vec();
-                }
-                Err(StepError::Retry) => {
+                Ok(reply) | Err(StepError::Failed(reply)) => return Some(reply),
+                Err(StepError::Lost) => return None,
+                Err(error @ (StepError::Retry | StepError::Outage)) => {
+                    has_met_outage |= matches!(error, StepError::Outage);
                     let since_ms = *held_since_ms.get_or_insert(now_ms);
-                    // The client has left. Much later, the command could overwrite what it has written over a new
-                    // connection. But once the destination is written, the command goes on, so that the key does not
-                    // stay in both places.
-                    if has_left() && !self.has_written && now_ms >= since_ms + LEAVING_HOLD_MS {
-                        return NOT_COMPLETED.to_vec();
-                    }
                     match check_hold(hub, Hold { target: PartTarget::Slot(self.slot), since_ms }, now_ms) {
                         Ok(()) => sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await,
                         // The usual error would tell the client that the command has had no effect.
-                        Err(_) if self.has_written => return NOT_COMPLETED.to_vec(),
-                        Err(error) => return format!("-{error}\r\n").into_bytes(),
+                        Err(_) if self.has_written => return Some(NOT_COMPLETED.to_vec()),
+                        Err(error) => return Some(format!("-{error}\r\n").into_bytes()),
                     }
                 }
                 // There is no pause, because the next attempt must fit between two writes of the source.
                 Err(StepError::Changed) => {
                     if now_ms >= *first_change_ms.get_or_insert(now_ms) + CHANGES_MAX_MS {
                         increment(&hub.cluster.gateway.errors);
-                        return NOT_COMPLETED.to_vec();
+                        return Some(NOT_COMPLETED.to_vec());
                     }
                 }
+            }
+            // Much later, the command could overwrite what its client has written over a new connection. But once the
+            // destination is written, the command goes on, so that the key does not stay in both places.
+            if has_met_outage && has_left() && !self.has_written {
+                return None;
             }
             increment(&hub.cluster.gateway.retries);
         }
@@ -142,7 +147,7 @@ impl TransferRun<'_> {
 
     async fn attempt(&mut self) -> Result<Vec<u8>, StepError> {
         self.slot = self.transfer.source_slot();
-        let key = upstream_key(self.pool, self.slot)?;
+        let key = upstream_key(self.pool, &self.fence, self.slot)?;
         let known = self.source.take().filter(|known| known.key() == key && !known.is_closed());
         let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(key)));
         if self.turn.is_none() {
@@ -179,7 +184,7 @@ impl TransferRun<'_> {
         }
         self.slot = self.transfer.destination_slot();
         // A request with a large value, or one that waits for a script, delays no other client.
-        let destination = self.pool.script_upstream(upstream_key(self.pool, self.slot)?);
+        let destination = self.pool.script_upstream(upstream_key(self.pool, &self.fence, self.slot)?);
         let destination_ms = read_clock(&destination, &self.notifier).await?;
         let clocks = ClockReadings { destination_ms, source_ms: read_clock(source, &self.notifier).await? };
         let request = self.transfer.write_requests(&value, clocks, self.has_written);
@@ -221,18 +226,27 @@ async fn confirm(
 }
 
 /// The key of an upstream to a slot's owner. At the first use of a database, it asks for the placement.
-fn upstream_key(pool: &UpstreamPool, slot: Slot) -> Result<UpstreamKey, StepError> {
+fn upstream_key(pool: &UpstreamPool, fence: &Fence, slot: Slot) -> Result<UpstreamKey, StepError> {
     let cluster = &pool.hub.cluster;
-    cluster.request_placement(slot);
+    if !pool.hub.may_forward_writes(cluster.router.is_leased(pool.hub.clock.boot_ns())) {
+        return Err(StepError::Outage);
+    }
+    if fence.is_closed() {
+        return Err(StepError::Lost);
+    }
     let view = cluster.router.view();
-    let address = view.owner(slot).filter(|owner| owner.is_present()).ok_or(StepError::Retry)?.peer_address;
+    if view.table.is_unused_database(slot) {
+        cluster.request_placement(slot);
+        return Err(StepError::Retry);
+    }
+    let address = view.owner(slot).filter(|owner| owner.is_present()).ok_or(StepError::Outage)?.peer_address;
     Ok(UpstreamKey { address, proto: Proto::Resp2, database: slot.database() })
 }
 
 /// As [`result`], for a step that changes nothing, and so may be repeated.
 async fn read_result(call: &UpstreamCall) -> Result<PartReply, StepError> {
     result(call).await.map_err(|error| match error {
-        StepError::Lost => StepError::Retry,
+        StepError::Lost => StepError::Outage,
         StepError::Failed(reply) if reply == format!("-{REPLY_TOO_LARGE}\r\n").as_bytes() => {
             StepError::Failed(NO_ROOM.to_vec())
         }
@@ -245,7 +259,8 @@ async fn result(call: &UpstreamCall) -> Result<PartReply, StepError> {
     match call.outcome().await {
         CallOutcome::Reply(reply) if reply.starts_with(b"-") => Err(StepError::Failed(reply.to_vec())),
         CallOutcome::Reply(reply) => Ok(reply),
-        CallOutcome::Lost => Err(StepError::Lost),
-        CallOutcome::Refused(_) | CallOutcome::Unsent | CallOutcome::Pending => Err(StepError::Retry),
+        CallOutcome::Lost | CallOutcome::TimedOut => Err(StepError::Lost),
+        CallOutcome::Refused(Refusal::ClusterDown) | CallOutcome::Unsent => Err(StepError::Outage),
+        CallOutcome::Refused(_) | CallOutcome::Pending => Err(StepError::Retry),
     }
 }

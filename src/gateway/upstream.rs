@@ -25,6 +25,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -41,9 +42,9 @@ use tracing::debug;
 
 use crate::account::PartReply;
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::link::reply_buffer::ReplyBuffer;
+use crate::link::socket::LinkSocket;
 use crate::link::{Caller, connect};
-use crate::link_socket::LinkSocket;
-use crate::reply_buffer::ReplyBuffer;
 use larder_base::limits::{
     GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_RESPONSE_TIMEOUT_MS,
     GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS,
@@ -53,6 +54,7 @@ use larder_base::limits::{
 use larder_base::slot::Slot;
 use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
 use larder_hub::Hub;
+use larder_hub::cluster::fencing::Fence;
 use larder_hub::scripting::cache::ScriptDigest;
 use larder_net::yield_task::yield_task;
 use larder_resp::args::OwnedArgs;
@@ -157,6 +159,7 @@ struct UpstreamState {
 pub(crate) struct Upstream {
     hub: Arc<Hub>,
     key: UpstreamKey,
+    fence: Fence,
     state: RefCell<UpstreamState>,
 }
 
@@ -185,7 +188,12 @@ impl Upstream {
         if purpose == Purpose::Copies {
             state.push_message(LinkMessage::ReadCopies);
         }
-        let upstream = Rc::new(Self { hub: Arc::clone(hub), key, state: RefCell::new(state) });
+        let upstream = Rc::new(Self {
+            hub: Arc::clone(hub),
+            key,
+            fence: hub.cluster.fences.own(),
+            state: RefCell::new(state),
+        });
         hub.cluster.gateway_upstreams.fetch_add(1, Ordering::Relaxed);
         spawn_local(run(Rc::clone(&upstream)));
         upstream
@@ -364,7 +372,7 @@ impl Upstream {
 
     /// Closes the connection. Pending requests fail at once, before any is sent over another upstream.
     pub(crate) fn close(&self) {
-        self.fail_pending();
+        self.fail_pending(false);
         let waker = self.state.borrow_mut().waker.take();
         if let Some(waker) = waker {
             waker.wake();
@@ -425,7 +433,7 @@ impl Upstream {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         let mut state = self.state.borrow_mut();
-        if state.closed {
+        if state.closed || self.fence.is_closed() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
@@ -462,7 +470,7 @@ impl Upstream {
             input.bytes.reserve(GATEWAY_READ_BYTES);
             match pin!(stream.read_buf(&mut input.bytes)).poll(cx)? {
                 Poll::Pending => return Ok(()),
-                Poll::Ready(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Poll::Ready(0) => return Err(UnexpectedEof.into()),
                 Poll::Ready(_) => {}
             }
             state.last_heard_ns = self.hub.clock.mono_ns();
@@ -481,7 +489,7 @@ impl Upstream {
     }
 
     /// Fails all pending requests, depending on whether they were sent.
-    fn fail_pending(&self) {
+    fn fail_pending(&self, is_closed_by_peer: bool) {
         let mut state = self.state.borrow_mut();
         if state.closed {
             return;
@@ -493,10 +501,19 @@ impl Upstream {
         let sent = state.written_bytes;
         drop(state);
         self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
+        let view = self.hub.cluster.router.view();
+        let may_still_run =
+            !is_closed_by_peer && view.table.present().any(|member| member.peer_address == self.key.address);
         for InFlight { call, start, .. } in in_flight {
             let Some(call) = call else { continue };
             // One written byte is enough to count as sent, because a part may consist of several requests.
-            call.complete(if start >= sent { CallOutcome::Unsent } else { CallOutcome::Lost });
+            call.complete(if start >= sent {
+                CallOutcome::Unsent
+            } else if may_still_run {
+                CallOutcome::TimedOut
+            } else {
+                CallOutcome::Lost
+            });
         }
     }
 }
@@ -627,12 +644,14 @@ impl UpstreamState {
 
 async fn run(upstream: Rc<Upstream>) {
     let outcome = serve(&upstream).await;
-    if let Err(error) = outcome
+    if let Err(error) = &outcome
         && !upstream.is_closed()
     {
         debug!("gateway connection to {} failed: {error}", upstream.address());
     }
-    upstream.fail_pending();
+    upstream.fail_pending(
+        outcome.is_err_and(|error| matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)),
+    );
 }
 
 async fn serve(upstream: &Upstream) -> io::Result<()> {

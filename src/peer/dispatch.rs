@@ -46,7 +46,10 @@ impl RequestHandler for RpcServer {
         Box::pin(duplicate_nodes::admit(Arc::clone(&self.node), from.process(), from.peer_addr))
     }
 
-    fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {
+    fn reserve_link(&self, from: &PeerHello) -> Option<mpsc::OwnedPermit<Link>> {
+        if self.node.ownership().table().lists_as_dead(from.process()) {
+            return None;
+        }
         self.node.hub().cluster.gateway_links.reserve()
     }
 

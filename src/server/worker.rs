@@ -184,6 +184,10 @@ impl WorkerContext {
                 self.stats.borrow().connections_opened.add(1);
                 Connection::new(guard, stream, listener_kind)
             }
+            (Ok(stream), HandoffOrigin::Link(fence)) => {
+                self.stats.borrow().connections_opened.add(1);
+                Connection::for_link(guard, stream, fence)
+            }
             (Ok(stream), HandoffOrigin::Moved(moved)) => Connection::resume(guard, stream, *moved),
             (Err(error), origin) => {
                 warn!("cannot serve {}: {error}", client.peer);

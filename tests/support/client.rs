@@ -192,15 +192,19 @@ impl Client {
     /// dropped.
     pub fn is_closed_by_server(&mut self) -> bool {
         loop {
-            match self.try_receive() {
-                Ok(_) => {}
-                Err(error) => {
-                    return matches!(
-                        error.kind(),
-                        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
-                    );
-                }
+            if let Err(error) = self.try_receive() {
+                return is_close(&error);
             }
+        }
+    }
+
+    /// The next frame; `None` if the server closes the connection instead.
+    #[track_caller]
+    pub fn reply_or_close(&mut self) -> Option<Frame> {
+        match self.try_receive() {
+            Ok(frame) => Some(frame),
+            Err(error) if is_close(&error) => None,
+            Err(error) => panic!("no reply: {error}"),
         }
     }
 
@@ -221,4 +225,8 @@ pub fn encode<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
         out.extend_from_slice(b"\r\n");
     }
     out
+}
+
+fn is_close(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }

@@ -135,7 +135,9 @@ impl Pipeline {
         let Some(upstream) = watch.upstream else {
             return reply.null_array();
         };
-        if watch.broken || has_local_watch {
+        // The transaction cannot be held, because it needs this upstream.
+        let is_fenced = exec.writes && !context.worker.hub.may_forward_writes(context.worker.state.has_lease);
+        if watch.broken || has_local_watch || is_fenced {
             return reply.null_array();
         }
         for part in &mut exec.parts {

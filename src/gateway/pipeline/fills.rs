@@ -17,18 +17,13 @@ use super::Pipeline;
 use crate::context::GatewayContext;
 use crate::pending::{PartState, RequestKind, RequestPart};
 use crate::remote_blocking::{RemoteBlock, RemoteWaiter};
-use larder_base::limits::REQUEST_MAX_BYTES;
-use larder_command::acl;
-use larder_command::acl::check::AclRequest;
+use crate::retry::denial;
 use larder_command::cluster::gateway::RemoteBlockingCommand;
 use larder_command::core::link::PROVISIONAL;
-use larder_command::core::registry::{self, Command};
 use larder_hub::cache::key_shapes::WAIT_MAX_MS;
 use larder_hub::clients::blocked::UnblockReason;
-use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Proto;
-use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
 const PAUSE_MIN_MS: u64 = 2;
@@ -121,7 +116,7 @@ impl Pipeline {
         let Some(part) = front.parts.first_mut() else { return false };
         context.worker.refresh_now();
         let now_ms = context.worker.state.now_ms;
-        let command = with_request(part, |command, args| RemoteBlockingCommand::new(command, args, now_ms));
+        let command = part.with_command(|command, args| RemoteBlockingCommand::new(command, args, now_ms));
         let Some(command) = command else { return false };
         // The other node blocks only a request that names no client.
         part.client = None;
@@ -148,7 +143,7 @@ impl Pipeline {
             if let Some(client) = &mut part.client {
                 client.is_repeating = true;
             }
-            if !self.send_part(context, &view, proto, &mut request.kind, part) {
+            if !self.send_part(context, &view, proto, &mut request.kind, request.writes, part) {
                 self.retry_unsent();
             }
         }
@@ -161,27 +156,4 @@ impl Pipeline {
 
 fn is_provisional(part: &RequestPart) -> bool {
     part.reply().is_some_and(|reply| reply.starts_with(PROVISIONAL))
-}
-
-/// The error for a part whose user has lost the permission during the wait. The other node cannot check that, because a
-/// link has no user.
-fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Option<Error> {
-    let worker = &context.worker;
-    with_request(part, |command, args| {
-        acl::check::check(&worker.hub, &worker.state, context.session, AclRequest::top_level(command, args))
-            .err()
-    })?
-}
-
-/// Passes the request of a part to `read`.
-pub(super) fn with_request<T>(
-    part: &RequestPart,
-    read: impl FnOnce(&'static Command, Args<'_>) -> T,
-) -> Option<T> {
-    let mut scanner = Scanner::new();
-    let Scan::Request { .. } = scanner.scan(&part.bytes, &RequestLimits::new(REQUEST_MAX_BYTES, true)) else {
-        return None;
-    };
-    let args = scanner.args(&part.bytes);
-    Some(read(registry::table().resolve(args).ok()?, args))
 }

@@ -5,6 +5,9 @@
 //! [witnesses](larder_cluster::slot_table::witnesses). A failed or silent link proves nothing, and only starts the
 //! hedged read. `src/cluster/README.md` has the rules R19 and R20.
 //!
+//! A primary whose worker is busy with a slow command is silent, too, and its replicas may lack its last writes. So it
+//! has a veto: no replica answers while its control thread responds.
+//!
 //! A hedged read is a retry, so it starts when all earlier requests of its slot are done, and later ones wait for its end.
 
 use std::future::poll_fn;
@@ -17,7 +20,6 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::Pipeline;
-use super::fills::with_request;
 use crate::account::PartReply;
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::context::GatewayContext;
@@ -31,7 +33,6 @@ use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::{Member, SlotTable};
 use larder_command::core::link::Refusal;
-use larder_command::core::spec::flags::FAST;
 use larder_command::dispatch::route::may_read_copy;
 use larder_config::choices::WriteAcks;
 use larder_hub::clients::flag;
@@ -47,6 +48,10 @@ impl Pipeline {
     /// begins without the pause of a retry, and also during an outage in which other requests fail at once.
     #[cold]
     pub(super) fn withdraw_reads(&mut self, context: &GatewayContext<'_>) {
+        // A read could see one of the writes that were dropped behind it.
+        if self.is_closing {
+            return;
+        }
         let view = context.worker.hub.cluster.router.view();
         // A read stays behind a write of its slot, which a replica may lack even after the primary's reply.
         let writes = self.pending.iter().filter(|request| request.writes);
@@ -59,8 +64,7 @@ impl Pipeline {
                 let is_stuck = match &part.state {
                     PartState::Unsent | PartState::Deferred => continue,
                     PartState::Sent(_) if part.is_hedged => false,
-                    // A slow command may be the reason for the silence, and must not run on two more links.
-                    PartState::Sent(call) => call.has_failed() || call.is_overdue() && is_fast(part),
+                    PartState::Sent(call) => call.has_failed() || call.is_overdue(),
                     PartState::Done(_) => false,
                 };
                 if is_stuck
@@ -113,10 +117,6 @@ impl Pipeline {
     }
 }
 
-fn is_fast(part: &RequestPart) -> bool {
-    with_request(part, |command, _| command.spec.has(FAST)).unwrap_or(false)
-}
-
 /// The slot and the primary of a part that can be hedged.
 fn route<'a>(
     context: &GatewayContext<'_>,
@@ -133,7 +133,7 @@ fn route<'a>(
         && part.moved_to.is_none()
         && context.worker.state.config().cluster_write_acks != WriteAcks::None
         && view.table.in_sync(slot.number()).next().is_some()
-        && with_request(part, |command, _| may_read_copy(command.spec))?;
+        && part.with_command(|command, _| may_read_copy(command.spec))?;
     is_possible.then_some((slot, primary))
 }
 
@@ -164,6 +164,8 @@ impl HedgedRead {
                     outcome = self.ask_replicas_during_silence(&upstream) => return outcome,
                 };
             }
+        } else if self.has_veto() {
+            return outcome;
         }
         match outcome {
             // Only a primary that cannot answer is replaced. After another refusal the slot is moving or busy, and the
@@ -175,6 +177,13 @@ impl HedgedRead {
         }
     }
 
+    /// Asks the control thread of the primary for a sign of life. Returns false once it has owed one for the patience.
+    fn has_veto(&self) -> bool {
+        let hub = &self.pool.hub;
+        hub.cluster.witnesses.ask(Audience::Members);
+        hub.cluster.witnesses.silence_of(self.primary.id, hub.clock.mono_ns()) < self.pool.patience()
+    }
+
     fn has_room(&self, upstream: &Upstream) -> bool {
         !upstream.is_full(self.pool.hub.config.load().backlog_bytes())
     }
@@ -183,8 +192,11 @@ impl HedgedRead {
     /// has left.
     async fn ask_replicas_during_silence(&self, to_primary: &Upstream) -> CallOutcome {
         loop {
+            // The control thread is asked early, so that its time to respond runs beside that of the link.
             // After a pause, the primary may answer on the shared upstream first, and acknowledge writes there.
-            if to_primary.is_silent_for(self.pool.patience())
+            if to_primary.is_silent_for(CHECK)
+                && !self.has_veto()
+                && to_primary.is_silent_for(self.pool.patience())
                 && !self.pool.has_answered_lately(self.key)
                 && let Some(reply) = self.ask_replicas().await
             {

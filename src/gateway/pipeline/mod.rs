@@ -15,7 +15,7 @@
 //!   they are done.
 //! - So do transactions over several slots (see `waves`).
 //! - SELECT waits until nothing is pending, so no request overtakes one of another database.
-//! - A read whose upstream was lost is not retried if a later write may have been executed.
+//! - A request whose upstream was lost is not repeated if it could see or undo a later write (see `retry`).
 //!
 //! A read whose upstream has failed or is silent may be answered by a replica (see `hedged_reads`).
 //!
@@ -133,6 +133,8 @@ pub struct Pipeline {
     script_upstreams: SmallVec<[Rc<Upstream>; 1]>,
     /// The lease expired while a part ran on this node, so no reply may be sent.
     lease_expired: bool,
+    /// The request after the pending ones can get no reply, so the connection ends with theirs.
+    is_closing: bool,
     local_requests: u64,
 }
 
@@ -165,6 +167,7 @@ impl Pipeline {
             dedicated: None,
             script_upstreams: SmallVec::new(),
             lease_expired: false,
+            is_closing: false,
             local_requests: 0,
         }
     }
@@ -431,7 +434,7 @@ impl Pipeline {
             if request.kind == RequestKind::Script || may_be_logged {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
-            sent &= self.send_part(context, &view, proto, &mut request.kind, part);
+            sent &= self.send_part(context, &view, proto, &mut request.kind, request.writes, part);
         }
         if !sent {
             self.retry_unsent();
@@ -497,17 +500,24 @@ impl Pipeline {
     }
 
     /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot has no usable
-    /// owner, or if the upstream is jammed.
+    /// owner, if the upstream is jammed, or if it `writes` and this node has no lease.
     fn send_part(
         &mut self,
         context: &mut GatewayContext<'_>,
         view: &RoutingView,
         proto: Proto,
         kind: &mut RequestKind,
+        writes: bool,
         part: &mut RequestPart,
     ) -> bool {
         part.tried_ms = context.worker.state.now_ms;
         let member = part.target.member(view).filter(|member| member.is_present());
+        if writes && !context.worker.hub.may_forward_writes(context.worker.state.has_lease) {
+            // With a redirect, the next attempt would come without a pause.
+            part.moved_to = None;
+            part.has_met_outage = true;
+            return false;
+        }
         // A redirect is newer than the table of this node, so it holds even if that table names this node.
         let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
         if is_local && *kind == RequestKind::Ordinary {
@@ -528,6 +538,7 @@ impl Pipeline {
             if let Some(slot) = part.slot() {
                 // A database has no owner before its first use.
                 context.worker.hub.cluster.request_placement(slot);
+                part.has_met_outage |= !view.table.is_unused_database(slot);
             }
             return false;
         };
@@ -540,6 +551,7 @@ impl Pipeline {
             let upstream = self.upstream_for(context.upstreams, key, kind);
             // The upstream may never have room again. An unsent part can still go to the next owner, or be hedged.
             if upstream.is_jammed(self.backlog_bytes) {
+                part.has_met_outage = true;
                 part.state = PartState::Unsent;
                 return false;
             }
@@ -611,6 +623,10 @@ impl Pipeline {
             let Some(mut done) = self.pending.pop_front() else { break };
             if let Some(remote_block) = &self.remote_block {
                 remote_block.report_denial(&mut done);
+            }
+            // A flush or purge goes on without its client, but the requests behind it must not run that late.
+            if done.coverage.as_ref().is_some_and(|coverage| coverage.has_met_outage) {
+                self.is_closing |= self.notifier.is_leaving.get();
             }
             self.deferred_bytes -= done.deferred_output.pending_bytes();
             done.write_reply(&mut context.worker.state.rng, out);

@@ -1,4 +1,4 @@
-//! Failed parts of the pending requests: retries them in order, or fails them.
+//! Failed parts of the pending requests: retries them in order, fails them, or closes the connection.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -6,11 +6,13 @@ use std::mem;
 use super::Pipeline;
 use crate::call::CallOutcome;
 use crate::context::GatewayContext;
+use crate::failure::RequestClass;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered, skip_absent_nodes};
+use crate::retry::{MustClose, RetryPolicy, classify, denial, refuse, skip_absent_nodes};
 use larder_base::rng::Rng;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
+use larder_command::cluster::gateway::MergeRule;
 use larder_command::core::link::Refusal;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
@@ -20,16 +22,32 @@ use larder_resp::reply::{Proto, Reply};
 const BLOCKED_MIN_MS: u64 = 500;
 
 impl Pipeline {
-    /// Replies to all pending requests, for a client that moves to another thread. Where the reply of another node
-    /// is missing, the client gets an error.
+    /// Whether the connection must execute nothing more, and close when it has sent the replies that it has.
+    pub fn must_close(&self) -> bool {
+        self.is_closing && self.pending.is_empty()
+    }
+
+    /// Writes the replies that have arrived, for a client that moves to another thread. If one is missing, the connection
+    /// [must close](Self::must_close).
     pub fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {
-        self.later_waves.clear();
-        for mut request in mem::take(&mut self.pending) {
-            if !request.collect_replies() {
-                fail_unanswered(hub, &mut request);
-            }
+        let mut pending = mem::take(&mut self.pending);
+        if let Some(at) = pending.iter_mut().position(|request| !request.collect_replies()) {
+            self.close_at(hub, &mut pending, at);
+        }
+        for request in pending {
             request.write_reply(rng, out);
         }
+    }
+
+    /// Drops a request and all later ones. The connection closes after the replies to the earlier ones.
+    fn close_at(&mut self, hub: &Hub, pending: &mut VecDeque<PendingRequest>, at: usize) {
+        increment(&hub.cluster.gateway.errors);
+        // A repeated write could undo a dropped one that has run. So the connection closes before the first of those.
+        let is_repeated = |part: &RequestPart| part.may_have_written && part.reply().is_none();
+        let repeated = pending.iter().take(at).position(|request| request.parts.iter().any(is_repeated));
+        pending.truncate(repeated.unwrap_or(at));
+        self.later_waves.clear();
+        self.is_closing = true;
     }
 
     /// Handles failed parts in order: fails them or sends them again, at once after a redirect, otherwise after
@@ -42,16 +60,16 @@ impl Pipeline {
         let mut failed_slots = SlotSet::default();
         let mut pending = mem::take(&mut self.pending);
         // This comes first, because the loop below takes the outcomes that it needs.
-        fail_overtaken_reads(context.worker, pending.iter_mut());
-        for request in &mut pending {
-            let policy = RetryPolicy {
-                view: &view,
-                proto,
-                kind: request.kind,
-                writes: request.writes,
-                has_rounds: request.coverage.is_some(),
-                is_leaving: self.notifier.is_leaving.get(),
+        let classes = classify(pending.iter(), context.worker.state.config().cluster_write_acks);
+        'requests: for (at, class) in classes.into_iter().enumerate() {
+            let request = &mut pending[at];
+            // The requests that were dropped behind this one may have run, and are no longer known.
+            let class = if self.is_closing && request.coverage.is_none() {
+                RequestClass::Unrepeatable
+            } else {
+                class
             };
+            let policy = RetryPolicy { view: &view, proto, kind: request.kind, class };
             for part in &mut request.parts {
                 let mut waits_for_script = false;
                 let outcome = match &part.state {
@@ -75,7 +93,10 @@ impl Pipeline {
                             request.kind = RequestKind::Script;
                         }
                         self.record_failure(request.kind, part, &outcome, now_ms);
-                        let state = policy.decide(context.worker, part, outcome);
+                        let Ok(state) = policy.decide(context.worker, part, &outcome) else {
+                            self.close_at(&context.worker.hub, &mut pending, at);
+                            break 'requests;
+                        };
                         if matches!(state, PartState::Done(_))
                             && let Some(slot) = part.slot()
                         {
@@ -86,6 +107,12 @@ impl Pipeline {
                 };
                 retry_later |=
                     matches!(part.state, PartState::Unsent) && part.moved_to.is_none() && !waits_for_script;
+            }
+            // A client that leaves has probably timed out, and a late write could undo a newer one of its next connection.
+            // Without an outage, it may only have nothing more to send.
+            if self.notifier.is_leaving.get() && request.is_held_by_outage() {
+                self.close_at(&context.worker.hub, &mut pending, at);
+                break;
             }
             skip_absent_nodes(&view, request);
         }
@@ -138,31 +165,52 @@ impl Pipeline {
     ) {
         let mut unfinished_slots = SlotSet::default();
         self.has_deferred = false;
-        for request in pending {
-            for part in &mut request.parts {
-                let slot = part.slot();
-                if matches!(part.state, PartState::Unsent | PartState::Deferred) {
-                    // The earlier part may be refused again, or be on its way to another node. This one would then run
-                    // before it.
-                    if slot.is_some_and(|slot| unfinished_slots.contains(slot)) {
-                        part.state = PartState::Deferred;
-                        self.has_deferred = true;
-                        continue;
-                    }
-                    part.state = PartState::Unsent;
-                    increment(&context.worker.hub.cluster.gateway.retries);
-                    if !self.begin_hedged_read(context, view, proto, request.kind, part)
-                        && !self.send_part(context, view, proto, &mut request.kind, part)
-                    {
-                        self.schedule_retry();
-                    }
-                }
-                if let Some(slot) = slot
-                    && !matches!(part.state, PartState::Done(_))
-                {
-                    unfinished_slots.insert(slot);
-                }
+        for at in 0..pending.len() {
+            if self.resend_parts(context, view, proto, &mut pending[at], &mut unfinished_slots).is_err() {
+                return self.close_at(&context.worker.hub, pending, at);
             }
         }
+    }
+
+    /// Sends the unsent parts of a request, except for those of `unfinished_slots`, to which it adds its own.
+    fn resend_parts(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        view: &RoutingView,
+        proto: Proto,
+        request: &mut PendingRequest,
+        unfinished_slots: &mut SlotSet,
+    ) -> Result<(), MustClose> {
+        for part in &mut request.parts {
+            let slot = part.slot();
+            if matches!(part.state, PartState::Unsent | PartState::Deferred) {
+                // The earlier part may be refused again, or be on its way to another node. This one would then run
+                // before it.
+                if slot.is_some_and(|slot| unfinished_slots.contains(slot)) {
+                    part.state = PartState::Deferred;
+                    self.has_deferred = true;
+                    continue;
+                }
+                // For RANDOMKEY, the gateway adds a DBSIZE, for which the user needs no permission.
+                let is_own = request.merge == MergeRule::RandomKey && part.requests > 1;
+                if !is_own && let Some(error) = denial(context, part) {
+                    part.state = refuse(part, &error)?;
+                    continue;
+                }
+                part.state = PartState::Unsent;
+                increment(&context.worker.hub.cluster.gateway.retries);
+                if !self.begin_hedged_read(context, view, proto, request.kind, part)
+                    && !self.send_part(context, view, proto, &mut request.kind, request.writes, part)
+                {
+                    self.schedule_retry();
+                }
+            }
+            if let Some(slot) = slot
+                && !matches!(part.state, PartState::Done(_))
+            {
+                unfinished_slots.insert(slot);
+            }
+        }
+        Ok(())
     }
 }

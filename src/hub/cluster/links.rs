@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use larder_base::limits::HANDOFF_MAX;
 use larder_base::lock::Mutex;
-use larder_cluster::id::NodeId;
+use larder_cluster::id::NodeProcess;
 use larder_net::transport::Transport;
 
 /// Encryption of one link. Any error ends the link.
@@ -34,8 +34,8 @@ pub struct Link {
     /// Non-blocking, and not registered with any reactor.
     pub socket: Transport,
     pub cipher: Box<dyn LinkCipher>,
-    /// The node at the other end.
-    pub node: NodeId,
+    /// The process at the other end.
+    pub node: NodeProcess,
 }
 
 /// A worker's request for a link.

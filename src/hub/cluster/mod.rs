@@ -8,10 +8,12 @@
 //! - `settings`: the submission and the installation of the settings that all nodes share
 //! - `sentinel`: the gateway that the Sentinel port names as the master
 //! - `links`: the gateway's links, on their way to the workers
+//! - `fencing`: ends the links and the gateway's connections of a node that was declared dead
 //! - `outages`: the nodes for which the gateway has just waited without an answer
 //! - `witnesses`: the gateway's questions to witnesses, and their statements
 
 pub mod counters;
+pub mod fencing;
 mod forecast;
 pub mod links;
 pub(crate) mod outages;
@@ -28,6 +30,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clients::{Client, signal};
 use crate::cluster::counters::{ClusterCounters, GatewayCounters};
+use crate::cluster::fencing::Fences;
 use crate::cluster::links::GatewayLinks;
 use crate::cluster::outages::Outages;
 use crate::cluster::settings::Submissions;
@@ -264,6 +267,7 @@ pub struct ClusterHandle {
     /// Refusals by other nodes that the gateway's upstreams have acknowledged.
     pub gateway_refusal_acks: AtomicU64,
     pub gateway_links: GatewayLinks,
+    pub fences: Fences,
     pub witnesses: Witnesses,
     pub gateway_outages: Outages,
     /// Durations of the final pauses of migrations.
@@ -291,6 +295,7 @@ impl ClusterHandle {
             gateway_upstreams: AtomicU64::new(0),
             gateway_refusal_acks: AtomicU64::new(0),
             gateway_links: GatewayLinks::default(),
+            fences: Fences::default(),
             witnesses: Witnesses::default(),
             gateway_outages: Outages::default(),
             pause_times: Mutex::default(),

@@ -203,6 +203,9 @@ impl SlotOwnership {
         router.install_view(Arc::clone(&view));
         self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
         let before = std::mem::replace(&mut state.view, view);
+        for dead in table.deaths_since(&before.table) {
+            self.hub.cluster.fences.close(dead, self.process);
+        }
         // The copies are adjusted first, because `acquire` takes each complete one for the keys of its slot.
         self.carry_copies_over(&mut state, &before.table, &lost);
         self.begin_new_databases(&mut state, &before.table);

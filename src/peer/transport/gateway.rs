@@ -26,7 +26,7 @@ use super::outbound;
 use super::peer_error::PeerError;
 use super::shared::PoolState;
 use larder_base::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE_MS};
-use larder_cluster::id::NodeId;
+use larder_cluster::id::NodeProcess;
 use larder_hub::cluster::links::{DialRequest, Link, LinkCipher};
 
 /// Opens the links that the workers ask for, at most [`GATEWAY_DIALS_MAX`] to each address at a time.
@@ -56,7 +56,7 @@ async fn dial(inner: &Arc<PoolState>, address: SocketAddr) -> io::Result<Link> {
     let dialing = async {
         let connection = outbound::dial(inner, address, LinkClass::Gateway).await?;
         let session = connection.sender.into_session(connection.receiver)?;
-        into_link(inner, session, connection.peer.node_id)
+        into_link(inner, session, connection.peer.process())
     };
     let dialed = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), dialing).await;
     let end = match dialed {
@@ -74,7 +74,7 @@ async fn dial(inner: &Arc<PoolState>, address: SocketAddr) -> io::Result<Link> {
 pub(super) fn into_link(
     inner: &PoolState,
     session: NoiseSession,
-    node: NodeId,
+    node: NodeProcess,
 ) -> Result<Link, DisconnectReason> {
     let NoiseSession { stream, sending, receiving, handshake } = session;
     let mut secrets = inner.secret.subscribe();

@@ -91,7 +91,7 @@ async fn handle_connection(
         }
         if let Some(place) = session.link_place {
             let noise = session.sender.into_session(session.receiver)?;
-            place.send(into_link(&inner, noise, session.peer.node_id)?);
+            place.send(into_link(&inner, noise, session.peer.process())?);
             return Ok(());
         }
         let inner = Arc::clone(&inner);
@@ -143,7 +143,7 @@ async fn accept_handshake(
     let peer = PeerHello::decode(&message.body)?;
     // A gateway sends no request before the hello, so it knows that none was executed if the link ends here.
     let link_place = match peer.class {
-        LinkClass::Gateway => Some(handler.reserve_link().ok_or(DisconnectReason::NotServing)?),
+        LinkClass::Gateway => Some(handler.reserve_link(&peer).ok_or(DisconnectReason::NotServing)?),
         _ => None,
     };
     let mut identity = inner.identity.clone();

@@ -127,7 +127,7 @@ pub trait RequestHandler: Send + Sync + 'static {
     }
 
     /// Reserves a place for the link of a gateway; `None` to refuse it.
-    fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {
+    fn reserve_link(&self, _from: &PeerHello) -> Option<mpsc::OwnedPermit<Link>> {
         None
     }
 }

@@ -34,6 +34,9 @@ impl Connection {
         };
         pipeline.collect_replies(cx, &mut context, reply);
         hold(&mut self.movable.held, &mut self.movable.session, Some(start), reply);
+        if pipeline.must_close() && self.movable.state == ConnectionState::Open {
+            self.movable.state = ConnectionState::Closing;
+        }
         if pipeline.has_lease_expired() {
             self.movable.state = ConnectionState::Aborted;
             scratch.output = Reply::default();

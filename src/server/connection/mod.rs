@@ -60,6 +60,7 @@ use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{GatewaySession, Origin, Session};
 use larder_gateway::Pipeline;
 use larder_hub::clients::{flag, signal};
+use larder_hub::cluster::fencing::Fence;
 use larder_hub::events::action::Cause;
 use larder_hub::security::audit::AuditEvent;
 use larder_net::yield_task::yield_task;
@@ -124,10 +125,6 @@ struct TurnBudget {
 impl Connection {
     /// Creates the connection for a socket that is registered with the reactor of this thread.
     pub(crate) fn new(guard: ClientGuard, stream: ClientStream, listener_kind: ListenerKind) -> Self {
-        if listener_kind == ListenerKind::Link {
-            let session = Session::for_link(Arc::clone(&guard.client));
-            return Self::with_state(guard, stream, MovableState::new(session));
-        }
         let mut session = Session::new(Arc::clone(&guard.client), false);
         login::connect(&guard.context.hub, &mut session);
         if listener_kind == ListenerKind::Gateway {
@@ -142,7 +139,14 @@ impl Connection {
         } else {
             ClientNetwork::Internal
         };
-        Self::with_state(guard, stream, MovableState::new(session))
+        let fence = session.via_gateway().then(|| guard.context.hub.cluster.fences.own());
+        Self::with_state(guard, stream, MovableState::new(session, fence))
+    }
+
+    /// As [`Self::new`], for the link of a gateway.
+    pub(crate) fn for_link(guard: ClientGuard, stream: ClientStream, fence: Fence) -> Self {
+        let session = Session::for_link(Arc::clone(&guard.client));
+        Self::with_state(guard, stream, MovableState::new(session, Some(fence)))
     }
 
     fn with_state(guard: ClientGuard, stream: ClientStream, movable: MovableState) -> Self {
@@ -198,6 +202,9 @@ impl Connection {
     }
 
     fn advance(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, budget: &mut TurnBudget) -> NextStep {
+        if self.movable.fence.as_ref().is_some_and(Fence::is_closed) {
+            return NextStep::Close;
+        }
         self.handle_signals(cx, scratch);
         if self.pipeline.is_some() {
             self.collect_remote_replies(cx, scratch);

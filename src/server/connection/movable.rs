@@ -5,12 +5,15 @@ use crate::connection::blocked_request::BlockedRequest;
 use crate::connection::held::HeldReplies;
 use crate::connection::read_buffer::Admission;
 use larder_command::core::session::Session;
+use larder_hub::cluster::fencing::Fence;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::request::Scanner;
 
 /// Session, buffers and waits of a connection. Only the timer of `blocked` belongs to a thread.
 pub(super) struct MovableState {
     pub session: Session,
+    /// Only links and the clients of the gateway have one.
+    pub fence: Option<Fence>,
     pub scanner: Scanner,
     /// Input that was read but not executed. Requests have used up its first `consumed` bytes.
     pub input: Vec<u8>,
@@ -35,9 +38,10 @@ pub(super) struct MovableState {
 
 impl MovableState {
     /// The state of a new connection.
-    pub(crate) fn new(session: Session) -> Self {
+    pub(crate) fn new(session: Session, fence: Option<Fence>) -> Self {
         Self {
             session,
+            fence,
             scanner: Scanner::new(),
             input: Vec::new(),
             consumed: 0,

@@ -3,7 +3,7 @@
 //!
 //! A connection is in a [`ConnectionSlot`], from which a command that runs on its thread can take it. Socket,
 //! session, buffers and waits move to the other thread. Requests that other nodes have not answered cannot move,
-//! because their upstreams belong to the old thread. The client gets an error for each.
+//! because their upstreams belong to the old thread. The connection of such a request closes.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -17,9 +17,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::Connection;
 use super::blocking::wait_timer;
 use super::movable::MovableState;
+use super::{Connection, ConnectionState};
 use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::stream::ClientStream;
@@ -170,6 +170,9 @@ impl Connection {
             let mut replies =
                 self.movable.unsent.take().unwrap_or_else(|| Box::new(Reply::new(self.movable.protocol)));
             pipeline.abandon(&context.hub, &mut Rng::from_entropy(), &mut replies);
+            if pipeline.must_close() && self.movable.state == ConnectionState::Open {
+                self.movable.state = ConnectionState::Closing;
+            }
             if let Some(gateway) = self.movable.session.gateway_mut() {
                 gateway.pending_remote_view = 0;
             }

@@ -5,11 +5,11 @@ use std::os::fd::AsRawFd;
 
 use tokio::sync::mpsc;
 
-use crate::net::listener::{Acceptor, Handoff, HandoffOrigin, ListenerKind};
+use crate::net::listener::{Acceptor, Handoff, HandoffOrigin};
 use crate::net::stream::AcceptedSocket;
 use larder_base::limits::GATEWAY_LINKS_MAX;
 use larder_gateway::LinkSocket;
-use larder_hub::clients::{NewClient, flag};
+use larder_hub::clients::{NewClient, flag, signal};
 use larder_hub::cluster::links::Link;
 use larder_net::transport::Transport;
 
@@ -18,15 +18,23 @@ const LINK_NAME: &str = "larder-gateway";
 const LINK_USER: &str = "(superuser)";
 
 impl Acceptor {
-    /// Passes the links to the workers, until the future is dropped.
+    /// Passes the links to the workers, and wakes the connections when a fence closes, until the future is dropped.
     pub(crate) async fn run_links(mut self, mut links: mpsc::Receiver<Link>) -> io::Result<()> {
-        while let Some(link) = links.recv().await {
-            self.admit_link(link).await;
+        loop {
+            tokio::select! {
+                biased;
+                () = self.hub.cluster.fences.wait_for_closing() => self.hub.clients.signal_all(signal::RESUME),
+                Some(link) = links.recv() => self.admit_link(link).await,
+            }
         }
-        Ok(())
     }
 
     async fn admit_link(&mut self, link: Link) {
+        let fence = self.hub.cluster.fences.of_link(link.node);
+        // The handshake refuses a dead process, but this one may have been declared dead since.
+        if self.hub.cluster.router.view().table.lists_as_dead(link.node) {
+            return;
+        }
         let worker = self.least_loaded();
         let mut new = NewClient { worker, now_ms: self.hub.clock.wall_ms(), ..NewClient::default() };
         if let Transport::Detached(socket) = &link.socket {
@@ -48,7 +56,7 @@ impl Acceptor {
             LINK_USER.clone_into(&mut labels.user);
         });
         let socket = AcceptedSocket::Link(LinkSocket::new(link));
-        let origin = HandoffOrigin::Accepted(ListenerKind::Link);
+        let origin = HandoffOrigin::Link(fence);
         self.send_to_worker(worker, Handoff { socket, client, origin }).await;
     }
 }

@@ -31,6 +31,7 @@ use larder_config::Config;
 use larder_config::types::BindAddress;
 use larder_hub::Hub;
 use larder_hub::clients::{Client, NewClient, flag};
+use larder_hub::cluster::fencing::Fence;
 use larder_hub::security::admission::displace_stranger;
 use larder_hub::security::audit::AuditEvent;
 use larder_hub::security::entrance;
@@ -286,6 +287,8 @@ pub struct Handoff {
 /// Where a connection comes from.
 pub enum HandoffOrigin {
     Accepted(ListenerKind),
+    /// From the gateway of a node, through the peer port.
+    Link(Fence),
     /// From another thread, of the same worker or of another one.
     Moved(Box<MovedConnection>),
 }
@@ -300,8 +303,6 @@ pub enum ListenerKind {
     External,
     /// For operators. The limits for the number and the memory of clients do not apply.
     Admin,
-    /// The peer port, for the link of a gateway.
-    Link,
 }
 
 /// Accepts connections on one listener and distributes them to the workers.

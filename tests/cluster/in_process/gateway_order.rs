@@ -3,7 +3,7 @@
 
 use larder::base::limits::GATEWAY_SILENCE_MS;
 use larder::base::slot::slot_of;
-use larder::cluster::id::NodeId;
+use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::slot_table::{Member, SlotTable};
 use larder::command::core::link::{LinkMessage, Refusal};
 use larder::hub::cluster::links::{Link, LinkCipher};
@@ -69,7 +69,11 @@ impl LinkCipher for NoCipher {
 fn open_link(address: SocketAddr, node: NodeId) -> io::Result<Link> {
     let socket = TcpStream::connect(address)?;
     socket.set_nonblocking(true)?;
-    Ok(Link { socket: Transport::Detached(socket), cipher: Box::new(NoCipher), node })
+    Ok(Link {
+        socket: Transport::Detached(socket),
+        cipher: Box::new(NoCipher),
+        node: NodeProcess { id: node, incarnation: 1 },
+    })
 }
 
 /// The requests that the fake nodes received and executed, in order.
@@ -349,13 +353,22 @@ fn reads_are_not_retried_after_a_later_write() {
     let stage = TestGateway::new([owner, owner]);
     let mut client = stage.connect();
     send(&mut client, &stage.key, &["GET #", "SET # 2"]);
-    for request in ["GET", "SET"] {
-        let reply = client.reply();
-        let known =
-            matches!(&reply, Frame::Error(text) if text.contains("may or may not have been executed"));
-        assert!(known, "{request}: {reply}");
-    }
+    assert_eq!(client.reply_or_close(), None);
     assert_eq!(log.times(&format!("GET {}", stage.key)), 1, "{:#?}", log.lines());
+}
+
+#[test]
+fn a_write_that_breaks_its_link_is_repeated_only_once() {
+    let log = Arc::new(Log::default());
+    let owner = fake_node(&log, |log, request| {
+        log.note(request);
+        Answer::Hangup
+    });
+    let stage = TestGateway::new([owner, owner]);
+    let mut client = stage.connect();
+    send(&mut client, &stage.key, &["GETLEASE #"]);
+    assert_eq!(client.reply_or_close(), None);
+    assert_eq!(log.lines().len(), 2, "{:#?}", log.lines());
 }
 
 #[test]
@@ -379,8 +392,7 @@ fn a_write_is_not_sent_into_a_silent_link() {
     migrate(&mut table, &[(stage.slot, stage.slot)], id(2));
     declare_dead(&mut table, id(1), 10);
     stage.node.follow(&Arc::new(table));
-    let reply = first.reply().to_string();
-    assert!(reply.contains("may or may not have been executed"), "{reply}");
+    assert_eq!(first.reply_or_close(), None);
     second.expect("1");
     log.note("the test is over");
 }
@@ -505,7 +517,8 @@ fn enqueue_job(answer: fn() -> Answer) -> (String, Vec<String>) {
     let mut client = stage.connect();
     client.check(SHORT_HOLD, "OK");
     client.check_all(&format!("MULTI => OK\nRPUSH {queue} 1 => QUEUED\nHSET {} f v => QUEUED", stage.key));
-    (client.line("EXEC").to_string(), log.lines())
+    client.send_line("EXEC");
+    (client.reply_or_close().map_or("closed".to_owned(), |reply| reply.to_string()), log.lines())
 }
 
 #[test]
@@ -515,7 +528,7 @@ fn pushes_of_a_split_transaction_wait_until_the_other_slots_have_succeeded() {
     assert_eq!(log, ["job", "queue"]);
 
     let (reply, log) = enqueue_job(|| Answer::Hangup);
-    assert!(reply.starts_with("[-ERR ") && reply.contains("may or may not have been executed"), "{reply}");
+    assert_eq!(reply, "closed");
     assert_eq!(log, ["job"]);
 
     // No part has run, so the client may repeat the transaction.

@@ -30,7 +30,7 @@ impl RequestHandler for Handler {
 
     fn notify(&self, _: &PeerHello, _: Vec<u8>) {}
 
-    fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {
+    fn reserve_link(&self, _: &PeerHello) -> Option<mpsc::OwnedPermit<Link>> {
         self.0.reserve()
     }
 }
@@ -97,7 +97,7 @@ async fn only_a_node_with_the_secret_gets_a_link_to_a_node_that_serves() {
     let stranger = Node::start(1, "guess").await;
     assert!(stranger.dial(&node).await.is_err() && node.dial(&stranger).await.is_err());
     assert!(node.accepted.is_empty());
-    assert_eq!(node.dial(&node).await.expect("a link to the own node").node, id(0));
+    assert_eq!(node.dial(&node).await.expect("a link to the own node").node.id, id(0));
     node.accepted.close();
     assert!(node.dial(&node).await.is_err());
 }

@@ -211,6 +211,7 @@ fn a_replica_that_does_not_know_of_its_removal_returns_no_deleted_value() {
     late.send(&["GET", &name]);
     cluster.wait("the lease of the replica ends", || cluster.info(replica, "cluster_state") == "fail");
     network.heal();
-    let reply = late.reply();
-    assert!(matches!(reply, Frame::Null | Frame::Error(_)), "{reply}");
+    // The node closes the connection if it has been declared dead.
+    let reply = late.reply_or_close();
+    assert!(matches!(reply, None | Some(Frame::Null | Frame::Error(_))), "{reply:?}");
 }

@@ -65,8 +65,8 @@ impl Nodes {
             let mut commands = (0..KEYS).map(|key| command.replace("{}", &format!("key:{key}")));
             !client.line(select).is_error()
                 && commands.all(|line| {
-                    let reply = client.line(&line);
-                    !reply.is_error() && reply.text() == expected
+                    client.send_line(&line);
+                    client.reply_or_close().is_some_and(|reply| !reply.is_error() && reply.text() == expected)
                 })
         })
     }
@@ -168,11 +168,11 @@ impl Nodes {
     }
 }
 
-/// The values that a counter may have after this reply to an increment.
-fn possible_counts(before: i64, reply: &Frame) -> RangeInclusive<i64> {
-    match reply {
+/// The values that a counter may have after this reply to an increment; `None` for a closed connection.
+fn possible_counts(before: i64, reply: Option<Frame>) -> RangeInclusive<i64> {
+    let Some(reply) = reply else { return before..=before + 1 };
+    match &reply {
         Frame::Integer(count) if *count == before + 1 => *count..=*count,
-        Frame::Error(text) if text.contains("may or may not have been executed") => before..=before + 1,
         Frame::Error(text) if text.starts_with("CLUSTERDOWN ") => before..=before,
         _ => panic!("the counter was {before}, and the reply is {reply}"),
     }
@@ -205,7 +205,7 @@ fn cut(break_link: fn(&Network, &[usize], &[usize])) {
     purging.send_line("PURGE PREFIX old:");
     let link = format!("{} and {} cannot reach each other", nodes.name(one), nodes.name(other));
     let aside = nodes.wait_until_healed(&ends, &link);
-    let counts = possible_counts(count.integer(), &scripting.receive());
+    let counts = possible_counts(count.integer(), scripting.reply_or_close());
     let purge = purging.receive();
     say(&format!("{} has stepped aside, and the purge has the reply {purge}", nodes.name(aside)));
     let is_purged = match &purge {
@@ -239,6 +239,49 @@ fn one_end_of_a_cut_steps_aside_until_the_repair() {
 #[ignore = "nightly: slow; the simulation also cuts one direction"]
 fn a_cut_in_one_direction_heals_like_one_in_both() {
     cut(Network::drop_frames);
+}
+
+/// After an ordinary close, the kernel would keep the write, and deliver it when the link is repaired.
+#[test]
+fn a_write_that_was_given_up_is_neither_repeated_nor_kept_in_the_kernel() {
+    if !namespaces::are_possible() {
+        return;
+    }
+    let network = Arc::new(Network::new(ALL.len()));
+    let timeout = PATIENT_TIMEOUT_MS.to_string();
+    let cluster = Cluster::start_on(
+        &network,
+        0,
+        ALL.len(),
+        &flags(&[
+            "--gateway-port",
+            "6380",
+            "--cluster-write-acks",
+            "auto",
+            "--cluster-node-timeout",
+            &timeout,
+        ]),
+    );
+    cluster.wait_ok();
+    let nodes = Nodes { cluster, network };
+    let key = &nodes.script_at(1, "")[3];
+    let mut client = nodes.gateway(0);
+    client.check(&format!("GET {key}"), "nil");
+    let clients = nodes.cluster.connect(1).line("CLIENT LIST").text();
+    let links = clients.lines().filter(|line| line.contains(" name=larder-gateway "));
+    let addresses: Vec<&str> =
+        links.filter_map(|line| line.split(' ').find_map(|field| field.strip_prefix("addr="))).collect();
+    let has_unsent_bytes = || {
+        let sockets = nodes.network.command(0, "ss").arg("-Htn").output().expect("iproute2 has ss");
+        String::from_utf8_lossy(&sockets.stdout).lines().any(|line| {
+            matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, _, unsent, local, ..] if unsent != "0" && addresses.contains(&local))
+        })
+    };
+    nodes.network.drop_frames(&[0], &[1]);
+    client.send(&["SET", key, "old"]);
+    nodes.cluster.wait("the write is in the socket", has_unsent_bytes);
+    assert_eq!(client.reply_or_close(), None);
+    nodes.cluster.wait("the write is discarded", || !has_unsent_bytes());
 }
 
 /// Closes the port of the node at this distance from the leader.

@@ -45,6 +45,8 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::a_lost_write_closes_the_connection_when_its_hold_ends, 4),
     script!(gateway::busy_cache_clients_notice_only_a_pause, 8),
     script!(gateway::a_held_write_is_dropped_when_its_client_leaves, 8),
+    script!(gateway::the_input_behind_a_held_request_is_dropped_when_its_client_leaves, 4),
+    script!(gateway::a_client_that_leaves_can_move_a_key_to_a_new_database, 2),
     script!(gateway::a_held_request_needs_the_present_permissions, 4),
     script!(gateway::a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one, 4),
     script!(gateway::no_write_runs_twice_or_despite_an_error_under_random_faults, 4),

@@ -42,6 +42,8 @@ pub struct Coverage {
     progress_ms: Option<u64>,
     /// Unix time of the first round. The sender sets it, and [`Self::record_removal`] takes it.
     pub began_ms: Option<u64>,
+    /// A round has lacked the answer of an owner.
+    pub has_met_outage: bool,
 }
 
 impl Coverage {
@@ -55,6 +57,7 @@ impl Coverage {
             failure: None,
             progress_ms: None,
             began_ms: None,
+            has_met_outage: false,
         }
     }
 
@@ -103,6 +106,7 @@ impl Coverage {
         let Some(first) = self.missing.iter().next() else { return false };
         let since_ms = *self.progress_ms.get_or_insert(now_ms);
         let unanswered = self.missing.without(&answered).iter().next();
+        self.has_met_outage |= unanswered.is_some();
         // An owner that answers without some of its slots has paused them for a migration.
         if unanswered.is_none() && now_ms < since_ms + MIGRATION_PAUSE_MAX_MS {
             return true;

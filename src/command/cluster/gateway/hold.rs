@@ -59,9 +59,15 @@ impl Hold {
         };
         let is_starting =
             hub.persistence.has(Restriction::Loading) || hub.persistence.has(Restriction::Joining);
+        let has_lease = hub.cluster.router.is_leased(hub.clock.boot_ns());
         let awaited = match self.target.member(view) {
             _ if is_starting => "this node, which has not joined its cluster yet".to_owned(),
             None => "a node to serve it".to_owned(),
+            Some(member)
+                if member.is_present() && member.id != view.node_id && !hub.may_forward_writes(has_lease) =>
+            {
+                format!("node {} and for this node, which has no lease", member.name)
+            }
             Some(member) => {
                 let state = if !member.is_present() {
                     "is down"

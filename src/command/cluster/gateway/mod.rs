@@ -62,8 +62,7 @@ use larder_config::Config;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
-/// Returns whether a command may write or publish. The gateway does not repeat such a command after a lost
-/// connection. Scripts count, because their specs do not say whether they write.
+/// Returns whether a command may write or publish. Scripts count, because their specs do not say whether they write.
 fn may_have_effects(command: &Command) -> bool {
     let spec = command.spec;
     !spec.has(READONLY) && (spec.has_keys() || spec.flags & (WRITE | MAY_REPLICATE) != 0)

@@ -227,33 +227,6 @@ fn blocked_clients_follow_migrated_slots() {
     }
 }
 
-/// BLPOP may already have popped an element. XREAD only reads, so it continues at the next owner.
-#[test]
-fn only_blocked_writes_get_an_error_if_the_owner_fails() {
-    let mut cluster = start(&[SHORT_TIMEOUT, LONG_HOLD].concat());
-    let keys = [key_of(&cluster, 2), format!("{{{}}}:s", key_of(&cluster, 2))];
-    let mut clients: Vec<Client> = (0..2).map(|_| connect(&cluster, 0)).collect();
-    clients[0].send_line(&format!("BLPOP {} 0", keys[0]));
-    clients[1].send_line(&format!("XREAD BLOCK 0 STREAMS {} 0", keys[1]));
-    wait_for_blocked(&cluster, 2, 2);
-    cluster.kill(2);
-    let reply = clients[0].reply().to_string();
-    assert!(reply.contains("may or may not have been executed"), "{reply}");
-    cluster.wait_ok();
-    connect(&cluster, 1).check(&format!("XADD {} 5-1 f v", keys[1]), r#""5-1""#);
-    clients[1].expect(&format!(r#"[["{}", [["5-1", ["f", "v"]]]]]"#, keys[1]));
-    let keys = [keys[0].clone(), format!("{}:list", keys[1])];
-    for (number, key) in keys.iter().enumerate() {
-        clients[number].send_line(&format!("BLPOP {key} 0"));
-    }
-    wait_for_blocked_at_gateways(&cluster, 2);
-    let mut other = connect(&cluster, 1);
-    for (client, key) in clients.iter_mut().zip(&keys) {
-        other.check(&format!("RPUSH {key} v"), "1");
-        client.expect(&format!(r#"["{key}", "v"]"#));
-    }
-}
-
 #[test]
 fn shutdown_does_not_wait_for_blocked_clients() {
     let mut cluster = start(&["--cluster-drain-timeout", "0"]);
@@ -272,11 +245,10 @@ fn shutdown_does_not_wait_for_blocked_clients() {
     assert_eq!(list(&other.line(&format!("LRANGE {} 0 -1", keys[1]))).len(), 0);
 }
 
-/// A stopped owner is replaced. BLPOP fails, because an element may already have been popped. XREAD only
-/// reads, so that it continues at the next owner. Commands sent to the stopped node are not executed.
+/// Blocked commands continue at the next owner. Commands sent to the stopped node are not executed.
 #[test]
-fn blocked_clients_are_answered_when_a_suspended_owner_is_replaced() {
-    let cluster = start(SHORT_TIMEOUT);
+fn blocked_clients_continue_when_a_suspended_owner_is_replaced() {
+    let cluster = start(&[SHORT_TIMEOUT, LONG_HOLD].concat());
     let tag = key_of(&cluster, 2);
     let key = |name: &str| format!("{{{tag}}}:{name}");
     let mut popping = connect(&cluster, 0);
@@ -289,19 +261,15 @@ fn blocked_clients_are_answered_when_a_suspended_owner_is_replaced() {
     wait_for_blocked(&cluster, 2, 3);
     let mut late = cluster.connect(2);
     cluster.signal(2, "STOP");
-    let began = Instant::now();
     // The command stays in the socket of the suspended process.
     late.send_line(&format!("RPUSH {} late", key("list")));
-    for client in [&mut popping, &mut timed] {
-        let reply = client.reply().to_string();
-        assert!(reply.contains("may or may not have been executed"), "{reply}");
-    }
-    println!("BLPOP was answered {:?} after the owner was stopped", began.elapsed());
-    popping.expect("nil");
     let mut other = connect(&cluster, 1);
-    cluster
-        .wait("the slot has another owner", || other.line(&format!("SET {} x", key("word"))).text() == "OK");
-    popping.check(&format!("GET {}", key("word")), r#""x""#);
+    other.check(&format!("SET {} x", key("word")), "OK");
+    other.check(&format!("RPUSH {} job", key("list")), "1");
+    popping.expect(&format!(r#"["{}", "job"]"#, key("list")));
+    popping.expect(r#""x""#);
+    other.check(&format!("ZADD {} 1 first", key("ranks")), "1");
+    timed.expect(&format!(r#"["{}", "first", "1"]"#, key("ranks")));
     wait_for_blocked_at(&cluster, &[0, 1], 1);
     other.check(&format!("XADD {} 5-1 f v", key("stream")), r#""5-1""#);
     reading.expect(&format!(r#"{{"{}": [["5-1", ["f", "v"]]]}}"#, key("stream")));
@@ -345,7 +313,7 @@ fn a_resumed_owner_serves_each_blocked_client_once() {
     other.check(&format!("LRANGE {key} 0 -1"), r#"["4"]"#);
 }
 
-/// The owner stays suspended. A command with a timeout is answered at most ten seconds after that timeout.
+/// The owner stays suspended. A command with a timeout ends at most ten seconds after that timeout.
 #[test]
 fn commands_to_a_suspended_owner_end_in_bounded_time() {
     let cluster = start(&[ONE_WORKER, &["--gateway-hold-timeout", "500"]].concat());
@@ -360,22 +328,21 @@ fn commands_to_a_suspended_owner_end_in_bounded_time() {
     {
         client.send_line(&line.replace('@', &key));
     }
-    for (client, known) in clients.iter_mut().zip(["may or may not", "CLUSTERDOWN", "may or may not"]) {
-        let reply = client.reply().to_string();
-        assert!(reply.contains(known), "{reply}");
-        println!("{known}: answered {:?} after the owner was suspended", began.elapsed());
-    }
+    // The two writes may have run, so no error would be true.
+    assert_eq!(clients[0].reply_or_close(), None);
+    assert_eq!(clients[2].reply_or_close(), None);
+    let reader = &mut clients[1];
+    let reply = reader.reply().to_string();
+    assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
+    println!("all have ended {:?} after the owner was suspended", began.elapsed());
     // Commands for other nodes are not affected.
-    let other = key_of(&cluster, 1);
-    for client in &mut clients {
-        client.check(&format!("EXISTS {other}"), "0");
-    }
+    reader.check(&format!("EXISTS {}", key_of(&cluster, 1)), "0");
     cluster.signal(2, "CONT");
     let mut client = connect(&cluster, 1);
     // The push may have been executed, but at most once.
     cluster.wait("the owner answers again", || !client.line(&format!("LLEN {key}")).is_error());
     let left = list(&client.line(&format!("LRANGE {key} 0 -1")));
     assert!(left.len() <= 1, "{left:?}");
-    cluster.wait("the first gateway reaches it", || !clients[0].line(&format!("LLEN {key}")).is_error());
-    clients[0].check(&format!("RPUSH {key}:more x"), "1");
+    cluster.wait("the first gateway reaches it", || !reader.line(&format!("LLEN {key}")).is_error());
+    reader.check(&format!("RPUSH {key}:more x"), "1");
 }

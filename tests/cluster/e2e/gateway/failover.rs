@@ -1,10 +1,11 @@
-//! A failover or a restart is a delay for the clients of the other gateways. Only a write that was in flight gets an error.
+//! A failover or a restart is a delay for the clients of the other gateways. Only an increment that was in flight closes
+//! its connection.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{Cluster, LONG_HOLD, connect, key_of, list, start};
+use super::{Cluster, LONG_HOLD, connect, gateway, key_of, list, start};
 use crate::health::larder;
 use crate::support::client::{Client, encode};
 use crate::support::cluster::SHORT_TIMEOUT;
@@ -13,7 +14,6 @@ use larder::base::slot::slot_of;
 
 /// Pause of a client after each round, which leaves the processors to the servers.
 const PAUSE: Duration = Duration::from_millis(5);
-const MAY_HAVE_RUN: &str = "may or may not have been executed";
 
 /// Starts a cluster, and puts database 1 on the node that will fail. Returns that node.
 fn start_with_victim(is_leader: bool, flags: &[&str]) -> (Cluster, usize) {
@@ -27,16 +27,18 @@ fn start_with_victim(is_leader: bool, flags: &[&str]) -> (Cluster, usize) {
 }
 
 /// Increments and reads a counter until `is_over`. Returns the number of failed writes.
-fn count_up(mut client: Client, key: &str, rounds: &AtomicUsize, is_over: &AtomicBool) -> i64 {
+fn count_up(open: impl Fn() -> Client, key: &str, rounds: &AtomicUsize, is_over: &AtomicBool) -> i64 {
+    let mut client = open();
     let mut acknowledged = 0;
     let mut failed = 0;
     while !is_over.load(Ordering::Relaxed) {
-        let reply = client.cmd(&["INCR", key]);
-        if reply.is_error() {
-            assert!(reply.to_string().contains(MAY_HAVE_RUN), "{key}: {reply}");
-            failed += 1;
-        } else {
+        client.send(&["INCR", key]);
+        if let Some(reply) = client.reply_or_close() {
+            assert!(!reply.is_error(), "{key}: {reply}");
             acknowledged += 1;
+        } else {
+            client = open();
+            failed += 1;
         }
         let reply = client.cmd(&["GET", key]);
         assert!(!reply.is_error(), "{key}: {reply}");
@@ -58,9 +60,13 @@ fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl Fn
     let mut clients = Vec::new();
     for node in survivors(victim) {
         for (database, owner) in [(0, 0), (0, 1), (0, 2), (1, victim)] {
-            let mut client = connect(cluster, node);
-            client.check(&format!("SELECT {database}"), "OK");
-            clients.push((client, format!("{{{}}}{database}:{node}", key_of(cluster, owner))));
+            let address = gateway(cluster, node);
+            let open = move || {
+                let mut client = Client::connect(address).expect("the gateway");
+                client.check(&format!("SELECT {database}"), "OK");
+                client
+            };
+            clients.push((open, format!("{{{}}}{database}:{node}", key_of(cluster, owner))));
         }
     }
     let rounds: Vec<AtomicUsize> = clients.iter().map(|_| AtomicUsize::new(0)).collect();
@@ -68,8 +74,8 @@ fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl Fn
     thread::scope(|scope| {
         let running = SetOnDrop(is_over);
         let mut threads = Vec::new();
-        for ((client, key), rounds) in clients.into_iter().zip(&rounds) {
-            threads.push(scope.spawn(move || count_up(client, &key, rounds, is_over)));
+        for ((open, key), rounds) in clients.into_iter().zip(&rounds) {
+            threads.push(scope.spawn(move || count_up(open, &key, rounds, is_over)));
         }
         let wait_for_progress = |cluster: &Cluster| {
             for (rounds, thread) in rounds.iter().zip(&threads) {

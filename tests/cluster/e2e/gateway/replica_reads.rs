@@ -93,10 +93,10 @@ fn replicas_answer_for_a_suspended_node_but_never_before_a_write_of_the_connecti
     read_without(&cluster, 2, 0, &keys);
     cluster.signal(2, "CONT");
     // On a busy machine, the link may have timed out with the write.
-    let result = writer.reply().to_string();
-    assert!(result == "OK" || result.contains("may or may not have been executed"), "{result}");
-    let read = writer.reply().text();
-    assert!(read == "new" || result != "OK", "{read}");
+    if let Some(reply) = writer.reply_or_close() {
+        assert_eq!(reply.to_string(), "OK");
+        writer.expect(r#""new""#);
+    }
 }
 
 #[test]
@@ -140,11 +140,11 @@ fn a_read_passes_the_write_of_another_client_that_waits_for_a_suspended_replica(
 /// A busy machine may stretch the pause until the gateway closes the link. That attempt does not count.
 fn send_during_pause(cluster: &Cluster, send: impl Fn(&mut Client, &str), replies: &[&str]) -> String {
     let key = key_of(cluster, 1);
-    let mut client = connect(cluster, 0);
     // The reply to a conditional write waits for the replica.
-    assert!(!client.line(&format!("SET {{{key}}}other value NX")).is_error());
+    assert!(!connect(cluster, 0).line(&format!("SET {{{key}}}other value NX")).is_error());
     let mut received = Vec::new();
     cluster.wait("a replica answers before the link to the primary times out", || {
+        let mut client = connect(cluster, 0);
         // This opens the link.
         client.cmd(&["DEL", &key]);
         for number in 0..3 {
@@ -161,8 +161,8 @@ fn send_during_pause(cluster: &Cluster, send: impl Fn(&mut Client, &str), replie
         cluster.wait("the requests are forwarded", || forwarded() > before + replies.len());
         connect(cluster, 0).check(&format!("GET {{{key}}}other"), "\"value\"");
         cluster.signal(1, "CONT");
-        received = replies.iter().map(|_| client.reply().to_string()).collect();
-        !probe.reply().is_error()
+        received = replies.iter().map_while(|_| Some(client.reply_or_close()?.to_string())).collect();
+        probe.reply_or_close().is_some_and(|reply| !reply.is_error())
     });
     assert_eq!(received, replies);
     [0, 1, 2].map(|number| cluster.connect(number).line("INFO commandstats").text()).concat()
@@ -173,19 +173,16 @@ fn start_for_pauses() -> Cluster {
     start_measured(&[ONE_WORKER, &["--cluster-node-timeout", "16000"]].concat())
 }
 
-/// A slow read may be the reason for the silence. A replica may lack a write that the primary has acknowledged.
+/// A replica may lack a write that the primary has acknowledged.
 #[test]
-fn slow_reads_and_those_behind_a_write_run_once_at_the_primary() {
+fn a_read_behind_a_write_runs_once_at_the_primary() {
     let send = |client: &mut Client, key: &str| {
         client.send_raw(format!("SET {key} new\r\nSTRLEN {key}\r\n").as_bytes());
     };
     let cluster = start_for_pauses();
-    let behind_write = send_during_pause(&cluster, send, &["OK", "3"]);
-    let slow = send_during_pause(&cluster, |client, key| client.send(&["HGETALL", key]), &["[]"]);
-    for (statistics, command) in [(behind_write, "strlen:"), (slow, "hgetall:")] {
-        let rows: Vec<&str> = statistics.lines().filter(|row| row.contains(command)).collect();
-        assert!(matches!(rows[..], [row] if row.contains(":calls=1,")), "{rows:?}");
-    }
+    let statistics = send_during_pause(&cluster, send, &["OK", "3"]);
+    let rows: Vec<&str> = statistics.lines().filter(|row| row.contains("strlen:")).collect();
+    assert!(matches!(rows[..], [row] if row.contains(":calls=1,")), "{rows:?}");
 }
 
 #[test]

@@ -56,12 +56,11 @@ fn a_script_is_not_retried_after_a_lost_connection() {
         control.check(&format!("CLIENT KILL ID {link}"), "1");
     }
     control.line("SUBSCRIBE go");
-    let reply = client.reply().to_string();
-    assert!(reply.contains("may or may not have been executed"), "{reply}");
+    assert_eq!(client.reply_or_close(), None);
     let mut operator = cluster.connect(1);
     cluster.wait("no script runs", || operator.line("SCRIPT KILL").to_string().starts_with("-NOTBUSY"));
     // The connection may have closed before the script began.
-    let runs = client.line(&format!("GET {key}")).to_string();
+    let runs = connect(&cluster, 0).line(&format!("GET {key}")).to_string();
     assert!(runs == "nil" || runs == r#""1""#, "it ran {runs} times");
 }
 
@@ -317,8 +316,8 @@ fn scripts_and_commands_in_a_pipeline_keep_their_order() {
     }
 }
 
-/// A script that has written cannot leave its thread, so the others do. Those that wait for another node get an
-/// error, but a client that is blocked there stays.
+/// A script that has written cannot leave its thread, so the others do. Those that wait for another node are
+/// disconnected, but a client that is blocked there stays.
 #[test]
 fn clients_continue_when_a_script_holds_their_thread() {
     // Ends when the subscriber disconnects.
@@ -339,8 +338,8 @@ fn clients_continue_when_a_script_holds_their_thread() {
         remote.line("INFO clients").text().contains("blocked_clients:2\r\n")
     });
     client.send(&["EVAL", SCRIPT, "1", &near]);
-    let lost = waiting.reply().to_string();
-    assert!(lost.contains("may or may not have been executed"), "{lost}");
+    assert_eq!(waiting.reply_or_close(), None);
+    let mut waiting = connect(&cluster, 0);
     waiting.check(&format!("GET {{{far}}}none"), "nil");
     remote.check("CLIENT UNPAUSE", "OK");
     drop(subscriber);

@@ -77,14 +77,15 @@ fn a_failover_shows_the_errors_that_clients_have_got() {
     let id = cluster.id(2);
     let mut client = connect(&cluster, 0);
     client.check(&format!("SET {key} a"), "OK");
+    client.check("CONFIG SET gateway-hold-timeout 1", "OK");
     let redirects = metric(&cluster, "larder_cluster_redirects_total");
     reset(&cluster);
-    // The owner dies with a write in its socket. So there is an error, however long the gateway can wait for a failover.
+    // The owner dies with a read in its socket that no replica answers. So its hold ends, however quick the failover is.
     let forwarded = r#"larder_gateway_requests_total{where="remote"}"#;
     let before = metric(&cluster, forwarded);
     cluster.signal(2, "STOP");
-    client.send_line(&format!("INCR {key}"));
-    cluster.wait("the write is sent", || metric(&cluster, forwarded) > before);
+    client.send_line(&format!("PFCOUNT {{{key}}}none"));
+    cluster.wait("the read is sent", || metric(&cluster, forwarded) > before);
     cluster.kill(2);
     let mut received = ErrorStats::new();
     add_errors(&mut received, &client.reply());

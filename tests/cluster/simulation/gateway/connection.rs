@@ -74,6 +74,11 @@ impl Connection {
         }
     }
 
+    /// Closes only the sending side. With TCP, a whole close looks the same to the gateway until it has written a reply.
+    pub fn close_sending(&mut self) {
+        assert!(Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop())).is_ready());
+    }
+
     /// Takes the next reply; `None` if the gateway has closed the connection instead.
     pub fn poll_reply(&mut self) -> Poll<Option<Frame>> {
         loop {

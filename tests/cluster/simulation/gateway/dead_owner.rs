@@ -59,7 +59,7 @@ pub fn idempotent_writes_are_repeated_in_order(seed: u64) {
 
 pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
     let mut scenario = Scenario::new(seed);
-    let tag = scenario.tag_of(scenario.victim);
+    let [tag, other_tag] = scenario.tags_of(scenario.victim);
     fail_in_flight(
         &mut scenario,
         &[
@@ -71,10 +71,12 @@ pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
             ("GET @b\nSET @b 2", &[CLOSED]),
             ("GETEX @c\nDEL @c", &[CLOSED]),
             ("SET @y 1\nINCR @y", &[CLOSED]),
+            // The DEL may have run, but is dropped with the connection.
+            (&format!("SET @z 1\nINCR {other_tag}\nDEL @z"), &[CLOSED]),
         ],
     );
     scenario.wait_for_return();
-    scenario.check_at_survivor(&format!("EXISTS {tag}n {tag}lock {tag}later {tag}x {tag}y"), &["0"]);
+    scenario.check_at_survivor(&format!("EXISTS {tag}n {tag}lock {tag}later {tag}x {tag}y {tag}z"), &["0"]);
 }
 
 pub fn no_write_is_repeated_if_all_wait_for_replicas(seed: u64) {
@@ -152,6 +154,35 @@ pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
         let number = number.expect("a write has succeeded");
         scenario.check_at_survivor(&format!("GET {tag}{key}"), &[&format!("\"{number}\"")]);
     }
+}
+
+pub fn the_input_behind_a_held_request_is_dropped_when_its_client_leaves(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let far = scenario.tag_of(scenario.victim);
+    let near = scenario.tag_of(scenario.survivors[0]);
+    scenario.check_at_survivor(&format!("MSETNX {far} 1 {far}purged 1"), &["1"]);
+    scenario.fail();
+    let mut clients = Vec::new();
+    for held in ["DBSIZE", "PURGE MATCH *purged", "PUBSUB NUMPAT", "RENAME @ other", "WATCH @"] {
+        let lines = format!("{}\nSADD {near} '{held}'", held.replace('@', &far));
+        let mut client = scenario.connect(scenario.survivors[0]);
+        client.send(&lines);
+        client.close_sending();
+        clients.push(client);
+    }
+    scenario.wait_for_failover();
+    scenario.wait_for_return();
+    // The purge itself goes on, because a late one causes only misses.
+    scenario.check_at_survivor(&format!("SMEMBERS {near}\nKEYS *"), &["[]", &format!(r#"["{far}"]"#)]);
+}
+
+/// The first use of a database waits for its placement, which is no outage.
+pub fn a_client_that_leaves_can_move_a_key_to_a_new_database(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    scenario.check_at_survivor("SET key 1", &["OK"]);
+    scenario.connect(scenario.survivors[0]).send("MOVE key 5");
+    scenario.world.pass(NODE_TIMEOUT_MS);
+    scenario.check_at_survivor("SELECT 5\nGET key", &["OK", r#""1""#]);
 }
 
 pub fn a_held_request_needs_the_present_permissions(seed: u64) {

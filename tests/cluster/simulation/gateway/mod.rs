@@ -63,9 +63,16 @@ impl Scenario {
 
     /// A hash tag, with its braces, whose slot this machine serves.
     fn tag_of(&self, number: usize) -> String {
+        let [tag] = self.tags_of(number);
+        tag
+    }
+
+    /// As [`Self::tag_of`], for several slots.
+    fn tags_of<const N: usize>(&self, number: usize) -> [String; N] {
         let served = self.world.hosts[number].served().expect("the node has a lease");
         let mut tags = (0..).map(|tag| format!("{{{tag}}}"));
-        tags.find(|tag| served.contains(slot_of(tag.as_bytes()))).expect("the node has slots")
+        [(); N]
+            .map(|()| tags.find(|tag| served.contains(slot_of(tag.as_bytes()))).expect("the node has slots"))
     }
 
     /// Waits for the next reply, and returns its printed form, or [`CLOSED`].

@@ -1,4 +1,10 @@
 //! Opens the gateway's links to other nodes, and names the client on whose behalf a request is sent.
+//!
+//! - `socket`: encrypts a link, at either end.
+//! - `reply_buffer`: finds the replies in its input.
+
+pub(crate) mod reply_buffer;
+pub(crate) mod socket;
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::link_socket::LinkSocket;
+use crate::link::socket::LinkSocket;
 use larder_cluster::slot_table::Member;
 use larder_command::core::link::LinkMessage;
 use larder_command::core::session::Session;
@@ -16,13 +22,18 @@ use larder_hub::Hub;
 pub(crate) async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocket>> {
     let link = hub.cluster.gateway_links.dial(address).await?;
     let has_address = |member: &Member| member.peer_address == address;
-    if !hub.cluster.router.view().table.member(link.node).is_some_and(has_address) {
+    if !hub.cluster.router.view().table.member(link.node.id).is_some_and(has_address) {
         return Err(io::Error::other(format!(
             "node {} is not the member at this address",
-            link.node.short()
+            link.node.id.short()
         )));
     }
-    LinkSocket::new(link).set_registered(true)
+    let socket = LinkSocket::new(link).set_registered(true)?;
+    // After an ordinary close, the kernel would go on sending requests whose clients have long given up.
+    if let Some(stream) = socket.transport.registered() {
+        stream.set_zero_linger()?;
+    }
+    Ok(socket)
 }
 
 /// A client of the gateway and its user, for the node that checks its scripts and logs its commands.

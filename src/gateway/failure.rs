@@ -1,0 +1,72 @@
+//! The table that maps a failure and the class of a request to the gateway's action.
+//!
+//! A failure must reach a client in a form that it knows from Redis: as a delay, or as a closed connection. Libraries
+//! recover from both, and take an `ERR` for a bug.
+
+use larder_cluster::id::NodeId;
+
+/// The reason why an attempt has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The request has not run, because this other node owns the slot.
+    Moved(NodeId),
+    /// It has not run, because a script holds the slot.
+    Busy,
+    /// It has not run, because no node serves the slot now, or the owner is unreachable.
+    NotServed,
+    /// It may have run, and will not run later.
+    Lost,
+    /// It may have run, or may still be waiting at a node that is alive.
+    TimedOut,
+}
+
+/// What a second run of a request would do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestClass {
+    Read,
+    /// A pop that waits for an element. One that it has just taken is lost either way, and its client would send it again.
+    BlockedWrite,
+    /// An unconditional overwrite, a deletion, a change of a TTL, or GETLEASE.
+    IdempotentWrite,
+    /// Any other write. Also any request whose second run could see or undo a later write of its connection.
+    Unrepeatable,
+    /// A transaction after WATCH. On another link it would run without its watch.
+    Watched {
+        writes: bool,
+    },
+    /// A command that covers all slots in rounds. A second flush or purge causes no more than misses.
+    AllSlots,
+}
+
+/// What the gateway does with the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Sends it to this node at once.
+    Redirect(NodeId),
+    /// Sends it on a link for scripts, where it can wait for the slot.
+    AwaitScript,
+    /// Tries again until `gateway-hold-timeout` has passed.
+    Hold,
+    /// Leaves the slots to the next round, which asks the owners that they have by then.
+    NextRound,
+    /// Replies nil, as after a change of a watched key.
+    AbortTransaction,
+    /// Sends the earlier replies and closes the connection.
+    Close,
+}
+
+/// The table.
+pub(crate) fn action(failure: Failure, class: RequestClass) -> Action {
+    use Failure::{Busy, Lost, Moved, NotServed, TimedOut};
+    use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Unrepeatable, Watched};
+    match (failure, class) {
+        (Lost | TimedOut, Unrepeatable | Watched { writes: true }) => Action::Close,
+        // The first attempt could run after the second one, and after the client's next writes.
+        (TimedOut, IdempotentWrite | BlockedWrite) => Action::Close,
+        (_, Watched { .. }) => Action::AbortTransaction,
+        (Moved(owner), _) => Action::Redirect(owner),
+        (Busy, _) => Action::AwaitScript,
+        (NotServed | Lost | TimedOut, AllSlots) => Action::NextRound,
+        (NotServed | Lost | TimedOut, _) => Action::Hold,
+    }
+}
