@@ -152,6 +152,7 @@ struct UpstreamState {
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
     refusal_acks: u64,
+    is_connected: bool,
     closed: bool,
 }
 
@@ -207,6 +208,11 @@ impl Upstream {
     /// Its node, protocol version and database.
     pub(crate) fn key(&self) -> UpstreamKey {
         self.key
+    }
+
+    /// Whether its handshake has succeeded.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.state.borrow().is_connected
     }
 
     /// Whether the upstream has failed or was closed.
@@ -660,6 +666,7 @@ async fn serve(upstream: &Upstream) -> io::Result<()> {
         // The handshake may still wait for its turn.
         () = poll_fn(|cx| upstream.poll_closed(cx)) => return Ok(()),
     };
+    upstream.state.borrow_mut().is_connected = true;
     let mut input = ReplyBuffer::new();
     poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
 }

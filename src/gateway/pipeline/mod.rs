@@ -550,7 +550,9 @@ impl Pipeline {
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
             // The upstream may never have room again. An unsent part can still go to the next owner, or be hedged.
-            if upstream.is_jammed(self.backlog_bytes) {
+            // A held write waits for a handshake here, where it is dropped if its client leaves.
+            let awaits_handshake = writes && part.has_met_outage && !upstream.is_connected();
+            if awaits_handshake || upstream.is_jammed(self.backlog_bytes) {
                 part.has_met_outage = true;
                 part.state = PartState::Unsent;
                 return false;

@@ -149,6 +149,9 @@ pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
                 acknowledged[key] = Some(number);
             }
         }
+        // The next connection takes as long as a message between nodes. A write that is on the wire is no longer held, and
+        // a client without any latency could overtake it.
+        scenario.world.step();
     }
     for (key, number) in acknowledged.into_iter().enumerate() {
         let number = number.expect("a write has succeeded");
