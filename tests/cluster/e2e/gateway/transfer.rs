@@ -176,7 +176,6 @@ fn a_held_rename_ends_when_its_client_leaves() {
     cluster.kill(2);
     client.send(&["RENAME", &source, &destination]);
     client.shutdown_write();
-    let reply = client.reply().to_string();
-    assert!(reply.starts_with("-TRYAGAIN "), "{reply}");
+    assert_eq!(client.reply_or_close(), None);
     cluster.connect(0).check(&format!("GET {source}"), "\"old\"");
 }
