@@ -129,7 +129,7 @@ pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
 }
 
 /// Each client writes 1, 2, 3 and so on. After a timeout, it sends the next number to the other gateway.
-pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
+pub fn the_last_acknowledged_write_of_a_client_that_retries_stays(seed: u64) {
     const CLIENTS: usize = 10;
     let mut scenario = Scenario::new(seed);
     let tag = scenario.tag_of(scenario.victim);
@@ -149,9 +149,6 @@ pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
                 acknowledged[key] = Some(number);
             }
         }
-        // The next connection takes as long as a message between nodes. A write that is on the wire is no longer held, and
-        // a client without any latency could overtake it.
-        scenario.world.step();
     }
     for (key, number) in acknowledged.into_iter().enumerate() {
         let number = number.expect("a write has succeeded");

@@ -3,11 +3,17 @@
 //! - `connection`: runs the production worker of each node, and connects clients to it.
 //! - `dead_gateway`: the node of the clients' gateway fails.
 //! - `dead_owner`: the owner of their keys fails, or is only busy.
+//! - `dead_replica`: the replica of their keys fails.
+//! - `late_writes`: the order of writes that have waited, and abandoned invalidations.
+//! - `history`: the history checker for cache clients.
 //! - `random`: impatient clients under random faults.
 
 pub mod connection;
 mod dead_gateway;
 mod dead_owner;
+mod dead_replica;
+mod history;
+mod late_writes;
 mod random;
 
 use std::task::Poll;
@@ -20,6 +26,9 @@ use crate::{FORM_MS, SETTLE_MS, World, case_of};
 use connection::Connection;
 pub use dead_gateway::*;
 pub use dead_owner::*;
+pub use dead_replica::*;
+pub use history::*;
+pub use late_writes::*;
 pub use random::*;
 
 /// The reply that stands for a connection which the gateway has closed.
@@ -42,6 +51,8 @@ impl Scenario {
     fn new(seed: u64) -> Self {
         let mut world = World::empty(seed, false);
         world.has_gateways = true;
+        // Writes from different gateways are ordered by their ages, which are only as exact as the rates of the clocks.
+        world.has_exact_clocks = true;
         world.sim.set_max_message_latency(Duration::from_millis(1));
         let mut world = world.with_hosts(&[true; 3], 1);
         world.settle(FORM_MS);

@@ -1,0 +1,152 @@
+//! The history checker for impatient cache clients, with the default `cluster-write-acks`.
+//!
+//! Each client has a key of its own, and sends one request at a time to any gateway. After a timeout or a closed connection,
+//! it goes on at another one. Its values count upwards. One node after the other is killed or frozen.
+//!
+//! - G1: no read returns a value from before an acknowledged overwrite or deletion. So no crash undoes such a write, and no
+//!   write of a dead gateway or of a client that has left overtakes it.
+//! - G2: after the failover, no read returns a value from before a write that was abandoned at a surviving gateway.
+//! - G3: no request gets an error.
+
+use std::task::Poll;
+
+use larder::base::rng::Rng;
+
+use super::connection::Connection;
+use super::{FREEZE_MS, Scenario};
+use crate::frame::Frame;
+use crate::host::NODE_TIMEOUT_MS;
+use crate::{SETTLE_MS, World, case_of};
+
+const CLIENTS: u64 = 48;
+const FAULTS: usize = 2;
+
+/// A request without a reply.
+#[derive(Clone, Copy)]
+struct InFlight {
+    writes: bool,
+    deadline_ms: u64,
+}
+
+struct CacheClient {
+    key: String,
+    timeout_ms: u64,
+    /// It writes no more once a node has failed and it has given up, so that no later write hides a lost one.
+    quits: bool,
+    has_quit: bool,
+    rng: Rng,
+    gateway: usize,
+    connection: Option<Connection>,
+    request: Option<InFlight>,
+    /// The numbers of its last write, of the last acknowledged one, and of the last one that a surviving gateway has read.
+    sent: u64,
+    acknowledged: u64,
+    abandoned: u64,
+}
+
+impl CacheClient {
+    fn act(&mut self, world: &World, victim: usize) {
+        let Some(connection) = &mut self.connection else {
+            self.gateway = self.rng.below(world.hosts.len() as u64) as usize;
+            self.connection = world.hosts[self.gateway].connect();
+            return;
+        };
+        let Some(request) = self.request else {
+            let choice = self.rng.below(8);
+            let line = match choice {
+                0 => format!("GET {}", self.key),
+                1 if !self.has_quit => format!("DEL {}", self.key),
+                2..5 if !self.has_quit => format!("SET {} {}", self.key, self.sent + 1),
+                _ => return,
+            };
+            self.sent += u64::from(choice != 0);
+            connection.send(&line);
+            self.request = Some(InFlight { writes: choice != 0, deadline_ms: world.now_ms() + self.timeout_ms });
+            return;
+        };
+        match connection.poll_reply() {
+            Poll::Pending if world.now_ms() < request.deadline_ms => return,
+            Poll::Pending | Poll::Ready(None) => {
+                self.connection = None;
+                self.has_quit = self.quits;
+                if request.writes && self.gateway != victim {
+                    self.abandoned = self.sent;
+                }
+            }
+            Poll::Ready(Some(reply)) => self.check_reply(&reply, request.writes),
+        }
+        self.request = None;
+    }
+
+    fn check_reply(&mut self, reply: &Frame, writes: bool) {
+        let reply = reply.to_string();
+        assert!(!reply.starts_with('-'), "G3, {}: {reply}", self.key);
+        if writes {
+            self.acknowledged = self.sent;
+        } else {
+            self.check_value(&reply, self.acknowledged, "G1");
+        }
+    }
+
+    fn check_value(&self, reply: &str, oldest: u64, rule: &str) {
+        if reply != "nil" {
+            let value: u64 = reply.trim_matches('"').parse().expect("a number");
+            assert!(value >= oldest, "{rule}, {}: the value {value} is read after write {oldest}", self.key);
+        }
+    }
+}
+
+fn run_clients(scenario: &mut Scenario, clients: &mut [CacheClient], for_ms: u64) {
+    let until_ms = scenario.world.now_ms() + for_ms;
+    while scenario.world.now_ms() < until_ms {
+        scenario.world.step();
+        for client in &mut *clients {
+            client.act(&scenario.world, scenario.victim);
+        }
+    }
+}
+
+pub fn impatient_clients_never_read_an_old_value(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    for fault in 0..FAULTS {
+        let new_client = |number| CacheClient {
+            key: format!("page:{fault}:{number}"),
+            timeout_ms: case_of(number, &[100, 250, 1_000]),
+            quits: number % 2 == 0,
+            has_quit: false,
+            rng: Rng::seeded(scenario.world.rng.next_u64()),
+            gateway: 0,
+            connection: None,
+            request: None,
+            sent: 0,
+            acknowledged: 0,
+            abandoned: 0,
+        };
+        let mut clients: Vec<CacheClient> = (0..CLIENTS).map(new_client).collect();
+        run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS / 4);
+        assert!(clients.iter().all(|client| client.acknowledged > 0));
+        // A short freeze causes no failover.
+        let outage_ms = scenario.world.rng.below(FREEZE_MS);
+        if scenario.kills {
+            scenario.fail();
+        } else {
+            scenario.world.freeze(scenario.victim, outage_ms);
+        }
+        run_clients(&mut scenario, &mut clients, outage_ms);
+        if scenario.kills {
+            scenario.world.hosts[scenario.victim].restart(&mut scenario.world.sim);
+        }
+        run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS);
+        scenario.world.settle(SETTLE_MS);
+        for client in &clients {
+            let mut reader = scenario.connect(scenario.survivors[0]);
+            reader.send(&format!("GET {}", client.key));
+            let reply = scenario.reply(&mut reader);
+            client.check_value(&reply, client.acknowledged, "G1");
+            client.check_value(&reply, client.abandoned, "G2");
+        }
+        scenario.victim = scenario.world.rng.below(3) as usize;
+        scenario.survivors = scenario.world.all_except(&[scenario.victim]);
+        scenario.kills = scenario.world.rng.below(2) == 0;
+    }
+}

@@ -1,0 +1,141 @@
+//! A write that has waited never overtakes a later one, and an invalidation is not lost with its client.
+
+use super::{DELIVERY_MS, Scenario};
+use crate::host::NODE_TIMEOUT_MS;
+use crate::{SETTLE_MS, case_of};
+
+/// Duration of a stall that causes no failover.
+const STALL_MS: u64 = 700;
+
+impl Scenario {
+    /// Sends each pipeline to a gateway on a connection of its own, and gives them all up after a short timeout.
+    fn abandon(&mut self, gateway: usize, tag: &str, pipelines: &[&str]) {
+        let mut clients = Vec::new();
+        for lines in pipelines {
+            let mut client = self.connect(gateway);
+            client.send(&lines.replace('@', tag));
+            clients.push(client);
+        }
+        self.world.pass(DELIVERY_MS);
+    }
+
+    /// As [`Self::check_at_survivor`], with `@` for the tag.
+    #[track_caller]
+    fn check_tagged(&mut self, tag: &str, lines: &str, replies: &[&str]) {
+        self.check_at_survivor(&lines.replace('@', tag), replies);
+    }
+}
+
+pub fn an_abandoned_invalidation_removes_the_old_value(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let far = scenario.tag_of(scenario.victim);
+    let near = scenario.tag_of(scenario.survivors[0]);
+    scenario.check_tagged(&far, "MSETNX @a 1 @b 1 @c 1 @d 1 @e 1 @f 1 @g 1 @h 1 @i 1", &["1"]);
+    scenario.check_tagged(&near, "SETNX @ 1", &["1"]);
+    scenario.fail();
+    let behind_held = format!("DBSIZE\nUNLINK @c {near}");
+    scenario.abandon(
+        scenario.survivors[0],
+        &far,
+        &[
+            "DEL @a",
+            "SET @b 2",
+            &behind_held,
+            "MULTI\nSET @d 2\nDEL @e\nEXEC",
+            // Without the dropped write, the new value would be wrong.
+            "SET @f 2\nEXPIRE @f 100",
+            "MULTI\nINCR @n\nSET @g 2\nEXEC",
+            "INCR @h",
+            // The client was still waiting for an element.
+            "BLPOP @queue 0\nDEL @i",
+        ],
+    );
+    // These writes are later, but leave the old value in place.
+    let mut other = scenario.connect(scenario.survivors[1]);
+    other.send(&format!("EXPIRE {far}a 100\nSETNX {far}b 3"));
+    scenario.wait_for_failover();
+    scenario.wait_for_return();
+    let values = r#"[nil, "2", nil, "2", nil, nil, nil, "1", "1", nil]"#;
+    scenario.check_tagged(&far, "MGET @a @b @c @d @e @f @g @h @i @n", &[values]);
+    scenario.check_tagged(&near, "GET @", &["nil"]);
+}
+
+/// The gateway's own node has the keys, and has lost its lease for a moment.
+pub fn an_abandoned_invalidation_waits_for_the_lease(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.survivors[0];
+    let tag = scenario.tag_of(gateway);
+    scenario.check_tagged(&tag, "MSETNX @a 1 @b 1 @c 1", &["1"]);
+    for other in scenario.world.all_except(&[gateway]) {
+        scenario.world.freeze(other, 2 * NODE_TIMEOUT_MS);
+    }
+    scenario.world.wait(SETTLE_MS, "the lease ends", |world| !world.hosts[gateway].is_leased());
+    scenario.abandon(gateway, &tag, &["DEL @a", "PING\nSET @b 2", "INCR @c"]);
+    scenario.world.settle(SETTLE_MS);
+    scenario.world.pass(DELIVERY_MS);
+    scenario.check_tagged(&tag, "MGET @a @b @c", &[r#"[nil, "2", "1"]"#]);
+}
+
+/// The first gateway is slow to notice the new owner, so the later writes reach it first.
+pub fn a_held_write_does_not_undo_a_later_one(seed: u64) {
+    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let [slow, quick] = case_of(seed / 2, &[[0, 1], [1, 0]]).map(|at| scenario.survivors[at]);
+    let tag = scenario.tag_of(scenario.victim);
+    scenario.check_tagged(&tag, "MSETNX @a 1 @b 1 @lock 1 @taken 1\nPEXPIRE @lock 500", &["1", "1"]);
+    scenario.fail();
+    scenario.abandon(slow, &tag, &["SET @a 2", "DEL @b", "DEL @lock"]);
+    let mut fills = Vec::new();
+    for (lines, replies) in [
+        ("SET @c 1", &["OK"][..]),
+        ("MSET @d 1 @kept 1", &["OK"]),
+        ("SET @e 1 NX", &["OK"]),
+        ("SET @taken 2 NX", &["nil"]),
+        ("HSET @f field 1", &["1"]),
+        ("MULTI\nSETEX @g 100 1\nEXEC", &["OK", "QUEUED", "[OK]"]),
+        // The writes of one connection keep their order.
+        ("DEL @own\nSET @own 1\nSET @own 2", &["0", "OK", "OK"]),
+    ] {
+        let mut client = scenario.connect(slow);
+        client.send(&lines.replace('@', &tag));
+        fills.push((client, lines, replies));
+    }
+    scenario.world.pass(DELIVERY_MS);
+    let mut later = scenario.connect(quick);
+    later.send(&"MSET @a 3 @b 3\nSET @lock 3 NX\nDEL @taken\nDEL @c @d @e @f @g".replace('@', &tag));
+    scenario.world.hosts[slow].is_busy = true;
+    scenario.wait_for_failover();
+    scenario.world.pass(STALL_MS);
+    scenario.world.hosts[slow].is_busy = false;
+    for (mut client, lines, replies) in fills {
+        for expected in replies {
+            assert_eq!(scenario.reply(&mut client), *expected, "{lines}");
+        }
+    }
+    scenario.world.pass(STALL_MS);
+    let replies = [r#"["3", "3", "3", "1", "2"]"#, "0"];
+    scenario.check_tagged(&tag, "MGET @a @b @lock @kept @own\nEXISTS @c @d @e @f @g @taken", &replies);
+}
+
+/// The writes wait in the link to their owner, or in the socket of a suspended gateway.
+pub fn a_write_in_a_socket_does_not_undo_a_later_one(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.victim;
+    let owner = scenario.survivors[0];
+    let tag = scenario.tag_of(owner);
+    scenario.check(&mut scenario.connect(gateway), &format!("SETNX {tag}old 1"), &["1"]);
+    scenario.world.pass(2 * DELIVERY_MS);
+    let [one, other] = [gateway, owner].map(|number| scenario.world.hosts[number].name.clone());
+    if case_of(seed / 2, &[true, false]) {
+        scenario.world.sim.hold(one.as_str(), other.as_str());
+    } else {
+        scenario.world.hosts[gateway].is_busy = true;
+    }
+    scenario.abandon(gateway, &tag, &["HSET @hash field 1", "SET @a 1", "DEL @b", "DEL @old"]);
+    let mut later = scenario.connect(owner);
+    later.send(&"HSET @hash field 2\nMSET @a 2 @b 2".replace('@', &tag));
+    scenario.world.pass(STALL_MS);
+    scenario.world.sim.release(one.as_str(), other.as_str());
+    scenario.world.hosts[gateway].is_busy = false;
+    scenario.world.pass(STALL_MS);
+    scenario.check_tagged(&tag, "HGET @hash field\nMGET @a @b @old", &[r#""2""#, r#"["2", "2", nil]"#]);
+}
