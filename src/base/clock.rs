@@ -122,6 +122,12 @@ impl Clock {
         }
     }
 
+    /// [`Self::mono_ns`] in ms.
+    #[inline]
+    pub fn mono_ms(&self) -> u64 {
+        self.mono_ns() / 1_000_000
+    }
+
     /// Nanoseconds since this clock was created; never goes back.
     #[inline]
     pub fn mono_ns(&self) -> u64 {

@@ -311,11 +311,10 @@ pub const BOOTSTRAP_MESSAGES_MAX: usize = 1024;
 pub const GATEWAY_PENDING_MAX: usize = 512;
 /// Requests of one gateway connection that may be in flight whatever the expected size of their replies.
 pub const GATEWAY_PENDING_MIN: usize = 4;
-/// Expected size of a reply before the first has arrived.
-pub const GATEWAY_REPLY_GUESS_BYTES: usize = 64 * 1024;
 /// Least expected size of a reply at the beginning of a pipeline, because earlier pipelines say little about it.
 pub const GATEWAY_REPLY_RESET_BYTES: usize = 16 * 1024;
 /// Least room in `maxmemory-clients` that a request in flight takes, because a large reply may follow many small ones.
+/// It is also the expected size of a connection's first reply.
 pub const GATEWAY_REPLY_ROOM_BYTES: usize = 32 * 1024;
 /// Links for scripts from one worker to one node, for each protocol. Beyond that, scripts share links.
 pub const GATEWAY_SCRIPT_UPSTREAMS: usize = 32;
@@ -350,15 +349,14 @@ pub const GATEWAY_SPARE_UPSTREAMS: usize = 64;
 pub const GATEWAY_RESPONSE_TIMEOUT_MS: u64 = 10_000;
 /// Like [`GATEWAY_RESPONSE_TIMEOUT_MS`], for a node that has left the cluster.
 pub const GATEWAY_REMOVED_NODE_TIMEOUT_MS: u64 = 500;
-/// A blocking command at another node ends this long after that node lost the slot in this node's table. A live
-/// node ends it itself much sooner, and this node may learn of the new owner later than through MOVED.
-pub const GATEWAY_STALE_BLOCK_MS: u64 = 2000;
 /// An upstream link is closed after this long without use.
 pub const GATEWAY_IDLE_MS: u64 = 60_000;
 /// Interval at which a worker checks its upstream links.
 pub const GATEWAY_TICK_MS: u64 = 100;
 /// Size of a read from an upstream link.
 pub const GATEWAY_READ_BYTES: usize = 64 * 1024;
+/// Memory of the abandoned invalidations of one worker.
+pub const GATEWAY_ABANDONED_BYTES: usize = 8 * 1024 * 1024;
 
 /// The least default for client buffers and for a Lua heap. So much comes on top of `maxmemory` and its ceiling.
 pub const BUFFER_MIN_BYTES: u64 = 16 << 20;

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
+use crate::cluster::write_order;
 use crate::core::context::Cx;
 use crate::core::registry::Command;
 use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
@@ -148,6 +149,7 @@ fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.session.client.set(flag::MULTI, false);
     cx.session.client.queued_commands.store(-1, Ordering::Relaxed);
     let result = run_transaction(cx, transaction);
+    write_order::evict_late_fills(cx);
     locks::unlock(cx);
     if cx.must_retry {
         return result;

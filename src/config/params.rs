@@ -356,8 +356,8 @@ parameters! {
         /// determine it. 0 for none.
         cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "1");
         /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
-        /// all except SET and MSETEX without a condition or GET, SETEX, PSETEX and MSET. These wait only while a replica lags
-        /// by 100 ms.
+        /// all except a SET or MSET without a condition that creates its keys in database 0. That waits only while a replica
+        /// lags by 100 ms.
         cluster_write_acks: WriteAcks = Param::typed("cluster-write-acks", "auto").mutable();
         /// In a cluster, writes to a slot with fewer running replicas in sync fail with NOREPLICAS. 0 for no such check.
         min_replicas_to_write: u64 = Param::integer("min-replicas-to-write", 0, i32::MAX as i64, "0")

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use crate::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
-use larder_base::limits::{GATEWAY_REPLY_GUESS_BYTES, GATEWAY_REPLY_RESET_BYTES};
+use larder_base::limits::{GATEWAY_REPLY_RESET_BYTES, GATEWAY_REPLY_ROOM_BYTES};
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 
 /// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client share it.
@@ -31,7 +31,7 @@ pub(crate) struct ReplyNotifier {
 impl ReplyNotifier {
     /// Creates the notifier of the task that `waker` wakes.
     pub(crate) fn new(waker: Waker, account: Rc<Account>) -> Rc<Self> {
-        let expected_bytes = Cell::new(GATEWAY_REPLY_GUESS_BYTES);
+        let expected_bytes = Cell::new(GATEWAY_REPLY_ROOM_BYTES);
         Rc::new(Self {
             waker,
             account,

@@ -17,10 +17,10 @@ use tokio::time::{interval, timeout};
 use tracing::debug;
 
 use crate::link::connect;
+use crate::plan::{read_bulk, read_integer};
 use larder_base::limits::{
     GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_TICK_MS,
 };
-use larder_command::cluster::gateway::{read_bulk, read_integer};
 use larder_hub::Hub;
 use larder_hub::tracking::SlotLoss;
 use larder_hub::tracking::other_nodes::FeedKind;

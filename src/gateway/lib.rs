@@ -14,14 +14,18 @@
 //! Invariants:
 //! - A write with an unknown result never gets an error. It is repeated if that is harmless, or else its connection closes.
 //! - Every other request that finds no node is held, until `command::cluster::gateway::Hold` ends its wait.
+//! - A write that has waited never overtakes a later one, and an invalidation is not lost with its client.
 //! - No reply overtakes an earlier one.
 //! - Commands of one connection on one slot keep their order, also while the slot migrates.
 //!
 //! Modules:
+//! - `plan`: splits commands by slot or node, and merges their replies.
 //! - `pipeline`: the forwarded requests of one client, in order.
 //! - `pending`: one forwarded request and its parts.
 //! - `account`: the memory that the gateway holds for a client.
 //! - `failure`, `retry`: the table of what follows a failed attempt, and its application.
+//! - `abandoned`: the invalidations of clients that have left.
+//! - `stalls`: notices when input has waited for the worker.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
 //! - `link`, `upstream`, `pool`: connections to other nodes.
@@ -31,6 +35,7 @@
 //! - `transfer`: RENAME, COPY and MOVE between two slots.
 #![warn(unreachable_pub)]
 
+mod abandoned;
 mod account;
 mod call;
 mod context;
@@ -40,10 +45,12 @@ mod link;
 mod local;
 mod pending;
 mod pipeline;
+mod plan;
 mod pool;
 mod remote_blocking;
 mod retry;
 mod script_sync;
+mod stalls;
 mod transfer;
 mod upstream;
 
@@ -57,15 +64,21 @@ pub use crate::context::GatewayContext;
 use crate::feeds::maintain_feeds;
 pub use crate::link::socket::LinkSocket;
 pub use crate::pipeline::Pipeline;
+pub use crate::plan::RemoteBlockingCommand;
 pub use crate::pool::UpstreamPool;
+pub use crate::remote_blocking::reservation::{give_back, reserve};
 use larder_base::limits::{GATEWAY_RETRY_MS, GATEWAY_TICK_MS};
 
-/// Closes unused upstreams for as long as the worker runs. One worker of a node with a gateway also receives the
+/// Does the background work of a worker, as long as that runs. One worker of a node with a gateway also receives the
 /// invalidations of other nodes.
 pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
     if receives_invalidations {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }
+    tokio::join!(biased; pool.stalls.run(&pool.hub.clock), check_upstreams(pool), abandoned::deliver(pool));
+}
+
+async fn check_upstreams(pool: &UpstreamPool) {
     loop {
         pool.wait_until_used().await;
         // The requests for a suspended node must move on as soon as the table has it as absent.

@@ -9,6 +9,7 @@ use crate::pending::RequestPart;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::stamp::LocalStamp;
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 use larder_command::core::session::Session;
 use larder_command::dispatch::execute::{CommandOutcome, execute};
@@ -26,9 +27,17 @@ pub(crate) fn run_locally(
     part: &mut RequestPart,
     notifier: &ReplyNotifier,
 ) -> Option<PartReply> {
+    // An attempt that cannot succeed would count as a rejected command.
+    let router = &context.worker.hub.cluster.router;
+    let has_lease = context.worker.state.has_lasting_lease;
+    if part.slot().is_some_and(|slot| !has_lease || !router.serves(slot)) {
+        part.has_met_outage |= !has_lease || router.is_stopped();
+        return None;
+    }
     let mut session = Session::for_link(Arc::clone(&context.session.client));
     session.db = part.target.database();
     session.no_touch = context.session.no_touch;
+    session.stamp = part.stamp.map(LocalStamp::own);
     if let Some(link) = session.link_mut() {
         link.client = part.client;
         link.user_id = context.session.user_id();
@@ -79,7 +88,10 @@ pub(crate) fn run_locally(
         if may_have_messages {
             queue_messages(context.worker, &session.client, &mut last);
         }
-        is_refused |= Refusal::decode(&last).is_some();
+        let refusal = Refusal::decode(&last);
+        is_refused |= refusal.is_some();
+        part.is_late |= refusal == Some(Refusal::Late);
+        part.has_met_outage |= refusal == Some(Refusal::ClusterDown);
     }
     (!is_refused).then(|| PartReply::new(&notifier.account, last))
 }

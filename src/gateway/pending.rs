@@ -9,13 +9,15 @@ use smallvec::{SmallVec, smallvec};
 use crate::account::{Account, Charge, PartReply};
 use crate::call::{ReplyNotifier, UpstreamCall};
 use crate::link::Caller;
+use crate::plan::{Coverage, MergeRule, PlannedPart};
 use crate::retry::check_hold;
 use crate::upstream::Upstream;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
-use larder_command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
+use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::link::stamp::Stamp;
 use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use larder_command::core::registry::{self, Command};
 use larder_command::core::replicated_writes::AwaitedWrites;
@@ -29,7 +31,7 @@ use larder_resp::request::{RequestLimits, Scan, Scanner};
 /// Approximate size of the message that precedes a part whose keys are cached.
 const TRACK_REQUEST_BYTES: usize = 80;
 /// Memory of a part beside its request and its reply, also in its upstream.
-const PART_BYTES: usize = 384;
+pub(crate) const PART_BYTES: usize = 384;
 
 /// State of a part.
 pub(crate) enum PartState {
@@ -74,10 +76,14 @@ pub(crate) struct RequestPart {
     pub may_have_written: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
-    /// Unix time of the last attempt to send or run it; 0 before the first.
-    pub tried_ms: u64,
-    /// Unix time since which it waits for a node that executes it; 0 before the first failure.
-    pub held_since_ms: u64,
+    /// The owner has refused it as [late](larder_command::core::link::Refusal::Late).
+    pub is_late: bool,
+    /// Present if it may write.
+    pub stamp: Option<Stamp>,
+    /// Monotonic time of the last attempt to send or run it.
+    pub tried_ms: Option<u64>,
+    /// Monotonic time since which it waits for a node that executes it. Its deadline is `gateway-hold-timeout` later.
+    pub held_since_ms: Option<u64>,
 }
 
 impl From<PlannedPart> for RequestPart {
@@ -105,8 +111,10 @@ impl RequestPart {
             has_met_outage: false,
             may_have_written: false,
             redirects: 0,
-            tried_ms: 0,
-            held_since_ms: 0,
+            is_late: false,
+            stamp: None,
+            tried_ms: None,
+            held_since_ms: None,
         }
     }
 
@@ -124,6 +132,9 @@ impl RequestPart {
             upstream.set_user(user);
         }
         upstream.set_client(self.client);
+        if let Some(stamp) = self.stamp {
+            upstream.set_stamp(stamp);
+        }
         let feed = if self.is_cached { hub.tracking.feeds.id_for_read(upstream.address()) } else { None };
         let call = match feed {
             None => upstream.send(notifier, &self.bytes, self.requests),
@@ -148,19 +159,7 @@ impl RequestPart {
         &self,
         mut find: impl FnMut(&'static Command, Args<'_>) -> Option<T>,
     ) -> Option<T> {
-        let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
-        let mut scanner = Scanner::new();
-        let mut rest = &self.bytes[..];
-        while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
-            let args = scanner.args(rest);
-            if let Ok(command) = registry::table().resolve(args)
-                && let Some(found) = find(command, args)
-            {
-                return Some(found);
-            }
-            rest = &rest[consumed_bytes..];
-        }
-        None
+        find_in_commands(&self.bytes, |command, args, _| find(command, args))
     }
 
     /// Reply of a completed part.
@@ -170,6 +169,25 @@ impl RequestPart {
             _ => None,
         }
     }
+}
+
+/// Passes the valid commands in some input to `find`, each with the number of bytes behind it, until that has a result.
+pub(crate) fn find_in_commands<T>(
+    mut rest: &[u8],
+    mut find: impl FnMut(&'static Command, Args<'_>, usize) -> Option<T>,
+) -> Option<T> {
+    let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
+    let mut scanner = Scanner::new();
+    while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
+        let args = scanner.args(rest);
+        if let Ok(command) = registry::table().resolve(args)
+            && let Some(found) = find(command, args, rest.len() - consumed_bytes)
+        {
+            return Some(found);
+        }
+        rest = &rest[consumed_bytes..];
+    }
+    None
 }
 
 /// Kind of a request, which decides about its upstream and its retries.
@@ -237,11 +255,12 @@ impl PendingRequest {
         self.parts.iter().filter(|part| matches!(&part.state, PartState::Sent(call) if call.is_lost()))
     }
 
-    /// Whether a part waits for its next attempt after an outage.
-    pub(crate) fn is_held_by_outage(&self) -> bool {
-        self.parts
-            .iter()
-            .any(|part| part.has_met_outage && matches!(part.state, PartState::Unsent | PartState::Deferred))
+    /// Whether a part waits for its next attempt after an outage or a stall, in which its client may have given up.
+    pub(crate) fn is_held(&self) -> bool {
+        self.parts.iter().any(|part| {
+            (part.has_met_outage || part.is_late)
+                && matches!(part.state, PartState::Unsent | PartState::Deferred)
+        })
     }
 
     /// Counts its parts for the client, and those that will be sent `later`.
@@ -303,7 +322,7 @@ impl PendingRequest {
         );
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
-        let now_ms = worker.state.clock.wall_ms();
+        let now_ms = worker.state.clock.mono_ms();
         let is_missing_slots =
             coverage.end_round(replies.clone(), &view, now_ms, |hold| check_hold(&worker.hub, hold, now_ms));
         // The coverage has copied the results.

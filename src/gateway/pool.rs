@@ -11,6 +11,8 @@ use std::time::Duration;
 use ahash::RandomState;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::abandoned::AbandonedWrites;
+use crate::stalls::StallWatch;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
 use larder_cluster::slot_table::Member;
@@ -41,6 +43,8 @@ pub struct UpstreamPool {
     opened: Notify,
     /// One permit for each byte of the large values that this worker copies between slots.
     pub(super) transfer_bytes: Semaphore,
+    pub(super) abandoned: AbandonedWrites,
+    pub(super) stalls: StallWatch,
 }
 
 impl UpstreamPool {
@@ -57,6 +61,8 @@ impl UpstreamPool {
             spare_max: Cell::new(GATEWAY_SPARE_UPSTREAMS),
             opened: Notify::new(),
             transfer_bytes: Semaphore::new(GATEWAY_TRANSFER_BYTES),
+            abandoned: AbandonedWrites::default(),
+            stalls: StallWatch::default(),
         }
     }
 

@@ -7,13 +7,14 @@ use crate::call::CallOutcome;
 use crate::context::GatewayContext;
 use crate::failure::{Action, Failure, RequestClass, action};
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::plan::MergeRule;
 use larder_base::limits::GATEWAY_REDIRECTS_MAX;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::Member;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
-use larder_command::cluster::gateway::{Hold, MergeRule};
+use larder_command::cluster::gateway::Hold;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::keys::for_each_key;
 use larder_command::core::link::Refusal;
@@ -49,6 +50,7 @@ impl RetryPolicy<'_> {
                 Failure::Moved(owner)
             }
             CallOutcome::Refused(Refusal::SlotBusy) => Failure::Busy,
+            CallOutcome::Refused(Refusal::Late) => Failure::Late,
             CallOutcome::Lost => Failure::Lost,
             CallOutcome::TimedOut => Failure::TimedOut,
             _ => Failure::NotServed,
@@ -59,9 +61,13 @@ impl RetryPolicy<'_> {
                 let null: &[u8] = if self.proto == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" };
                 PartState::Done(PartReply::short(null))
             }
+            Action::CheckClient => {
+                part.is_late = true;
+                PartState::Unsent
+            }
             Action::AwaitScript => {
                 // This is no outage. The other node ends the wait with an error if it takes too long.
-                part.held_since_ms = 0;
+                part.held_since_ms = None;
                 PartState::Unsent
             }
             Action::Redirect(owner) => {
@@ -69,11 +75,11 @@ impl RetryPolicy<'_> {
                 // An owner that is no member here yet gets the part when this node has the next table.
                 part.moved_to = self.view.table.member(owner).map(|member| member.peer_address);
                 // The part may wait long behind earlier ones of its slot, and the slot may move again in that time.
-                part.held_since_ms = 0;
+                part.held_since_ms = None;
                 PartState::Unsent
             }
             // The parts of a new round have had no attempt yet.
-            Action::NextRound if part.tried_ms == 0 => PartState::Unsent,
+            Action::NextRound if part.tried_ms.is_none() => PartState::Unsent,
             Action::NextRound => PartState::failed(&Error::ClusterDown),
             Action::Hold => self.hold(worker, part, outcome)?,
         })
@@ -85,18 +91,16 @@ impl RetryPolicy<'_> {
         part: &mut RequestPart,
         outcome: &CallOutcome,
     ) -> Result<PartState, MustClose> {
-        let now_ms = worker.state.now_ms;
+        let now_ms = worker.state.mono_ms();
         let has_link_failed =
             matches!(part.state, PartState::Sent(_)) && !matches!(outcome, CallOutcome::Refused(_));
         part.has_met_outage |=
             has_link_failed || matches!(outcome, CallOutcome::Refused(Refusal::ClusterDown));
         part.may_have_written |= outcome.is_unknown() && self.class != RequestClass::Read;
-        if part.held_since_ms == 0 {
-            // An ordinary request is answered at once, so its time in a silent link belongs to the outage.
-            let has_waited = self.kind == RequestKind::Ordinary && has_link_failed;
-            part.held_since_ms = if has_waited { part.tried_ms } else { now_ms };
-        }
-        match check_hold(&worker.hub, Hold { target: part.target, since_ms: part.held_since_ms }, now_ms) {
+        // An ordinary request is answered at once, so its time in a silent link belongs to the outage.
+        let waits_since_ms = part.tried_ms.filter(|_| self.kind == RequestKind::Ordinary && has_link_failed);
+        let since_ms = *part.held_since_ms.get_or_insert(waits_since_ms.unwrap_or(now_ms));
+        match check_hold(&worker.hub, Hold { target: part.target, since_ms }, now_ms) {
             Ok(()) => Ok(PartState::Unsent),
             Err(error) => refuse(part, &error),
         }
@@ -150,7 +154,7 @@ pub(crate) fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest
             // The other nodes have taken its keys over since they have answered.
             for part in &mut request.parts {
                 part.state = PartState::Unsent;
-                part.held_since_ms = 0;
+                part.held_since_ms = None;
             }
         }
     }

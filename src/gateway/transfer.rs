@@ -18,14 +18,14 @@ use tokio::time::sleep;
 
 use crate::account::{Charge, PartReply};
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::plan::{KeyTransfer, SourceValue, TIME_REQUEST, read_integer, read_time_ms};
 use crate::pool::{UpstreamPool, Watcher};
 use crate::retry::check_hold;
 use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY_MS, GATEWAY_TRANSFER_BYTES};
 use larder_base::slot::Slot;
-use larder_command::cluster::gateway::{
-    Hold, KeyTransfer, PartTarget, SourceValue, TIME_REQUEST, read_integer, read_time_ms,
-};
+use larder_command::cluster::gateway::{Hold, PartTarget};
+use larder_command::core::link::stamp::Stamp;
 use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE, Refusal};
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::fencing::Fence;
@@ -43,7 +43,7 @@ const NO_ROOM: &[u8] =
     b"-ERR The value does not fit into maxmemory-clients, so it cannot be copied to another slot\r\n";
 
 /// Reason why a step has no result.
-enum StepError {
+pub(crate) enum StepError {
     /// The step was not executed, because its slot is migrating, busy or not placed yet.
     Retry,
     /// The step has changed nothing, for lack of a node or a lease.
@@ -61,6 +61,7 @@ pub(crate) fn start(
     pool: &Rc<UpstreamPool>,
     client: &Rc<ReplyNotifier>,
     transfer: KeyTransfer,
+    stamp: Stamp,
 ) -> Rc<UpstreamCall> {
     let pool = Rc::clone(pool);
     let call = UpstreamCall::new(client);
@@ -77,6 +78,7 @@ pub(crate) fn start(
             notifier,
             transfer,
             fence,
+            arrived_ms: stamp.arrived_ms,
             slot,
             source: None,
             turn: None,
@@ -94,6 +96,8 @@ struct TransferRun<'a> {
     notifier: Rc<ReplyNotifier>,
     transfer: KeyTransfer,
     fence: Fence,
+    /// See [`Stamp::arrived_ms`].
+    arrived_ms: u64,
     /// The slot of the last step.
     slot: Slot,
     /// Connection that watches the source.
@@ -114,7 +118,7 @@ impl TransferRun<'_> {
         let mut first_change_ms = None;
         loop {
             let attempt = self.attempt().await;
-            let now_ms = hub.clock.wall_ms();
+            let now_ms = hub.clock.mono_ms();
             match attempt {
                 Ok(reply) | Err(StepError::Failed(reply)) => return Some(reply),
                 Err(StepError::Lost) => return None,
@@ -150,6 +154,10 @@ impl TransferRun<'_> {
         let key = upstream_key(self.pool, &self.fence, self.slot)?;
         let known = self.source.take().filter(|known| known.key() == key && !known.is_closed());
         let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(key)));
+        // The steps depend on each other, so none of them may be skipped.
+        let stamp =
+            Stamp { arrived_ms: self.arrived_ms, sent_ms: self.pool.hub.clock.mono_ms(), ..Stamp::default() };
+        source.set_stamp(stamp);
         if self.turn.is_none() {
             let size =
                 read_result(&source.send(&self.notifier, &self.transfer.size_request().into(), 1)).await?;
@@ -190,6 +198,7 @@ impl TransferRun<'_> {
         let request = self.transfer.write_requests(&value, clocks, self.has_written);
         drop(payload);
         let _charge = Charge::new(&self.notifier.account, request.len());
+        destination.set_stamp(stamp);
         let write = destination.send(&self.notifier, &request.into(), 2);
         // The clock readings hold for this RESTORE only. Other clients share the upstream, and may send RESTORE
         // themselves.
@@ -226,7 +235,7 @@ async fn confirm(
 }
 
 /// The key of an upstream to a slot's owner. At the first use of a database, it asks for the placement.
-fn upstream_key(pool: &UpstreamPool, fence: &Fence, slot: Slot) -> Result<UpstreamKey, StepError> {
+pub(crate) fn upstream_key(pool: &UpstreamPool, fence: &Fence, slot: Slot) -> Result<UpstreamKey, StepError> {
     let cluster = &pool.hub.cluster;
     if !pool.hub.may_forward_writes(cluster.router.is_leased(pool.hub.clock.boot_ns())) {
         return Err(StepError::Outage);

@@ -15,6 +15,7 @@ use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
+use crate::write_order::{REMEMBERED_WRITES, WriteHistory};
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
 use larder_base::rules::lookup::RuleSet;
@@ -69,6 +70,8 @@ pub struct Shard {
     pub(super) deletion_burst: DeletionBurst,
     pub(super) compression: ShardCompression,
     pub(super) flash: Option<Arc<Tier>>,
+    /// Empty outside a cluster.
+    pub history: WriteHistory,
 }
 
 const _: () = assert!(DATABASES_MAX <= u16::BITS as usize);
@@ -86,6 +89,7 @@ impl Shard {
             dbs: Default::default(),
             first_db,
             index_mask: if first_db == 0 { usize::MAX } else { 0 },
+            history: WriteHistory::new(REMEMBERED_WRITES, shard_map.slots_per_shard()),
             shard_map,
             expiry_origin_ms,
             policy,

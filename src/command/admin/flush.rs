@@ -3,6 +3,7 @@
 //! All shards of the databases are locked, and each detaches its part of the database in O(1). The memory is freed after the locks
 //! are released: by the command (SYNC) or by the background thread (ASYNC).
 
+use crate::cluster::write_order;
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
 use crate::core::spec::arg::Arg;
@@ -108,6 +109,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
         if database_slot.is_some_and(|slot| !is_flushed_here(cx, cover.as_ref(), slot)) {
             continue;
         }
+        write_order::record_purge(cx, number);
         revoke_fill_leases(cx, number);
         cx.hub.keyspace.curve.flush(number);
         let is_done = number == 0 && cover.as_ref().is_some_and(|cover| flush_some_slots(cx, cover));

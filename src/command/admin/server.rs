@@ -148,11 +148,8 @@ fn redis_copies(cx: &mut Cx<'_>) -> Option<usize> {
 
 /// Ends an attempt of WAIT. `copies` is `None` if waiting does not help.
 fn reply_or_retry(cx: &mut Cx<'_>, copies: Option<usize>, wanted: i64, timeout_ms: u64) -> Result<(), Error> {
-    let since_ms = &mut cx.session.retrying_since_ms;
-    if *since_ms == 0 {
-        *since_ms = cx.now_ms.max(1);
-    }
-    let has_expired = timeout_ms != 0 && cx.now_ms >= since_ms.saturating_add(timeout_ms);
+    let waited_ms = cx.session.note_retry(cx.worker.mono_ms());
+    let has_expired = timeout_ms != 0 && waited_ms >= timeout_ms;
     let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
     if is_waiting && !has_expired && !cx.data.keeps_locks {
         cx.must_retry = true;

@@ -1,7 +1,7 @@
 //! Client-side caching: CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 //!
 //! `dispatch::invalidation` records the keys that clients read, and sends the invalidation messages. For clients of the
-//! gateway, `cluster::gateway::caching` records those on other nodes.
+//! gateway, `gateway::plan::caching` records those on other nodes.
 
 use crate::admin::client::{SELF_FLAGS, parse_on_off};
 use crate::core::client_line::redirect_of;

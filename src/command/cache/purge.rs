@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use crate::admin::introspect::help_row;
+use crate::cluster::write_order;
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
 use crate::core::session::RunningPurge;
@@ -134,6 +135,7 @@ fn start(
         (None, Some(database_slot)) => [database_slot].into_iter().collect(),
         (None, None) => cx.hub.cluster.router.served(),
     };
+    write_order::record_purge(cx, cx.session.db);
     let purge = Purge::new(cx.hub, &cx.session.client, cx.session.db, slots, target);
     Ok(Box::new(RunningPurge {
         purge: Arc::new(purge),

@@ -13,6 +13,7 @@ use crate::core::spec::flags::DENYOOM;
 use crate::core::spec::key_spec::{OW, RW};
 use crate::core::spec::rules::GatewayRule;
 use larder_base::num::parse_i64;
+use larder_config::Config;
 use larder_config::choices::EvictionPolicy;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
@@ -178,6 +179,12 @@ pub(crate) fn check_transaction(
 /// Whether a key has the rule `EVICT no`.
 pub(crate) fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
     hub.rules.load().find(db, key).is_some_and(|rule| rule.options.is_pinned)
+}
+
+/// Whether the policy and the rules allow the eviction of a key, with or without a TTL.
+pub(crate) fn may_evict(hub: &Hub, config: &Config, db: usize, key: &[u8]) -> bool {
+    let policy = config.maxmemory_policy;
+    policy != EvictionPolicy::NoEviction && !policy.is_volatile() && !is_pinned(hub, db, key)
 }
 
 /// The value of `maxmemory-policy` for a connection: `noeviction` if its database has `EVICT no` for the empty prefix.

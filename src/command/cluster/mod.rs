@@ -13,7 +13,8 @@
 //! - `admin`: DRAIN, UNDRAIN, RECOVER and SET-REPLICAS
 //! - `databases`: DATABASES and MOVE-DATABASE
 //! - `sentinel`: the command SENTINEL
-//! - `gateway`: the gateway's plans for commands on several nodes
+//! - `gateway`: decides which requests of a gateway's client run on this node
+//! - `write_order`: keeps a write that has waited from overtaking a later one
 
 mod admin;
 mod databases;
@@ -23,6 +24,7 @@ pub(crate) mod sentinel;
 mod specs;
 mod state;
 mod topology;
+pub(crate) mod write_order;
 
 pub use state::{owned_slot_count, reachable_member_count};
 pub use topology::{fewest_replicas, own_replicas};

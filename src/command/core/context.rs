@@ -4,7 +4,7 @@
 //! `write_value(cx.reply, cx.data.db(&key), found)`. Handlers never lock, wait or access sockets.
 
 use std::any::Any;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -29,6 +29,7 @@ use larder_hub::stats::workers::WorkerStats;
 use larder_hub::tracking::PendingInvalidations;
 use larder_resp::long_input::LongInput;
 use larder_resp::reply::Reply;
+use larder_store::key::Key;
 use larder_store::observe::invalidation::ModifiedKeys;
 use larder_store::shard_set::ShardSet;
 
@@ -114,6 +115,10 @@ pub struct WorkerState {
     pub invalidations: PendingInvalidations,
     /// Reused buffer for collecting changed keys; empty between uses.
     pub modified_keys_buffer: ModifiedKeys,
+    /// The sorted hashes of the keys that the running write must leave alone, because a later one has overtaken it.
+    pub(crate) overtaken_keys: Vec<u64>,
+    /// Keys that the running request has filled too late. They are evicted at its end.
+    pub(crate) late_fills: BTreeSet<Box<[u8]>>,
     /// The buffer of the running requests, if it has a long one.
     pub long_input: Option<LongInput>,
     /// Monotonic ns at which the last command ended, or the batch began.
@@ -177,6 +182,8 @@ impl WorkerLocal {
             serving_key: None,
             invalidations: PendingInvalidations::default(),
             modified_keys_buffer: ModifiedKeys::default(),
+            overtaken_keys: Vec::new(),
+            late_fills: BTreeSet::new(),
             long_input: None,
             last_end_ns: clock.mono_ns(),
             script_cache: None,
@@ -199,8 +206,9 @@ impl WorkerLocal {
             let router = &self.hub.cluster.router;
             self.state.has_lasting_lease = router.has_lasting_lease(self.state.clock.boot_ns());
             self.state.has_lease = self.state.has_lasting_lease || self.is_leased();
-            self.state.is_restricted |=
-                self.state.config().required_replicas() > 0 || self.hub.replication.lacks_room();
+            self.state.is_restricted |= self.state.config().required_replicas() > 0
+                || self.hub.replication.lacks_room()
+                || self.hub.replication.has_unresponsive();
             self.state.touched_data = false;
         }
         // This comes last, so that a batch with a new lease also has the users that came with it.
@@ -234,6 +242,12 @@ impl WorkerState {
     #[inline]
     pub fn config(&self) -> &Arc<Config> {
         self.config.snapshot()
+    }
+
+    /// The time of the monotonic clock at which the last command ended, or the batch began.
+    #[inline]
+    pub fn mono_ms(&self) -> u64 {
+        self.last_end_ns / 1_000_000
     }
 
     /// Time in ms after which a command that still runs must call [`Self::release_clients`].
@@ -283,6 +297,12 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
+    /// Returns whether the running write counts as done before a later one, and must leave this key alone.
+    #[inline(always)]
+    pub(crate) fn is_overtaken(&self, key: &Key<'_>) -> bool {
+        self.worker.overtaken_keys.binary_search(&key.hashed.hash).is_ok()
+    }
+
     /// Returns whether this connection sees a cluster. Clients of the gateway see a single server, also when
     /// another node runs their transaction or script.
     pub(crate) fn shows_cluster(&self) -> bool {

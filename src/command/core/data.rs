@@ -286,7 +286,7 @@ impl<'a> Data<'a> {
 
     /// Returns the guard of a shard, if it is locked exclusively.
     #[inline(always)]
-    fn guard(&mut self, shard: usize) -> Option<&mut ShardGuard<'a>> {
+    pub(crate) fn guard(&mut self, shard: usize) -> Option<&mut ShardGuard<'a>> {
         match self.locked.get_mut(shard)? {
             ShardLock::Exclusive(guard) => Some(guard),
             ShardLock::Shared(_) => None,

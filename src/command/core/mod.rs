@@ -21,7 +21,7 @@ pub(crate) mod hot_keys;
 pub mod keys;
 pub mod link;
 pub(crate) mod locked_shards;
-pub(crate) mod options;
+pub mod options;
 pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;

@@ -11,13 +11,13 @@ const NAME_BYTES_MAX: usize = 16;
 
 /// The words of a request that are not read yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options<'a> {
+pub struct Options<'a> {
     rest: Args<'a>,
 }
 
 /// The name of an option in lower case.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OptionName {
+pub struct OptionName {
     bytes: [u8; NAME_BYTES_MAX],
     length: usize,
 }
@@ -25,20 +25,20 @@ pub(crate) struct OptionName {
 impl OptionName {
     /// The name, for a `match`. It is empty if the word is longer than any option.
     #[inline]
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 }
 
 impl<'a> Options<'a> {
     #[inline]
-    pub(crate) fn new(words: Args<'a>) -> Self {
+    pub fn new(words: Args<'a>) -> Self {
         Self { rest: words }
     }
 
     /// Reads the name of the next option; `None` after the last word.
     #[inline]
-    pub(crate) fn next_name(&mut self) -> Option<OptionName> {
+    pub fn next_name(&mut self) -> Option<OptionName> {
         let word = self.next_word()?;
         let mut name = OptionName::default();
         if word.len() <= NAME_BYTES_MAX {
@@ -55,7 +55,7 @@ impl<'a> Options<'a> {
     /// # Errors
     /// A syntax error if the words have ended.
     #[inline]
-    pub(crate) fn value(&mut self) -> Result<&'a [u8], Error> {
+    pub fn value(&mut self) -> Result<&'a [u8], Error> {
         let Some(word) = self.next_word() else { return Err(Error::Syntax) };
         Ok(word)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::core::link::LinkSession;
+use crate::core::link::stamp::LocalStamp;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
@@ -89,7 +90,7 @@ pub struct CachingState {
 
 impl CachingState {
     /// Returns whether tracking remembers the keys of the current command.
-    pub(crate) fn applies(&self) -> bool {
+    pub fn applies(&self) -> bool {
         match self.mode {
             CachingMode::All => true,
             CachingMode::OptIn => self.has_override,
@@ -239,12 +240,14 @@ pub struct Session {
     /// Present between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     pub watched: Vec<WatchedKey>,
-    /// Unix ms since when the next command retries, because its slot is paused; 0 if it does not.
+    /// Monotonic time since when the next command retries, because its slot is paused; 0 if it does not.
     pub retrying_since_ms: u64,
     /// The next command retries only for a moment, until the store is ready for it. It runs even if the client has closed
     /// its sending side by then.
     pub awaits_store: bool,
     pub origin: Origin,
+    /// The arrival of the next writes, if they come through a gateway.
+    pub stamp: Option<LocalStamp>,
     pub network: ClientNetwork,
     pub run_mode: RunMode,
     /// A script runs the current command.
@@ -284,6 +287,7 @@ impl Session {
             retrying_since_ms: 0,
             awaits_store: false,
             origin: Origin::Client,
+            stamp: None,
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,
             in_script: false,
@@ -314,6 +318,14 @@ impl Session {
         self.login.proposal = None;
         self.login.submissions_without_leader = None;
         self.purge = None;
+    }
+
+    /// Records that the next command retries. Returns the time since its first attempt. `now_ms` is on the monotonic clock.
+    pub(crate) fn note_retry(&mut self, now_ms: u64) -> u64 {
+        if self.retrying_since_ms == 0 {
+            self.retrying_since_ms = now_ms.max(1);
+        }
+        now_ms.saturating_sub(self.retrying_since_ms)
     }
 
     /// Selects an existing database.

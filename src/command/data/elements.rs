@@ -42,7 +42,7 @@ pub(crate) fn write_element(reply: &mut Reply, element: Element<'_>) {
 ///
 /// # Errors
 /// The text is not a number of 64 bits, or a negative one.
-pub(crate) fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
+pub fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     let spaces = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
     let (is_negative, digits) = match &text[spaces..] {

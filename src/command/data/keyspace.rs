@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(WRITE)
         .keys(&[KeySpec::range(1, -1, 1).flags(RM | DELETE)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .idempotent()
+        .deletes()
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .gateway(GatewayRule::EachSlot(SlotMerge::Sum))
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .flags(WRITE | FAST)
         .keys(&[KeySpec::range(1, -1, 1).flags(RM | DELETE)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .idempotent()
+        .deletes()
         .group(CommandGroup::Generic)
         .since("4.0.0")
         .gateway(GatewayRule::EachSlot(SlotMerge::Sum))
@@ -155,6 +155,9 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut removed = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
+        if cx.is_overtaken(&key) {
+            continue;
+        }
         cx.record_deletion(&key);
         if let Some(found) = cx.data.find_for_update(&key) {
             cx.data.db(&key).remove(key.hashed, found);
@@ -362,7 +365,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Parses a database number of SELECT, COPY or MOVE, which may be out of range.
-pub(crate) fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
+pub fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
     let number = parse_i64(text).ok_or(Error::NotAnInteger)?;
     if i32::try_from(number).is_err() {
         return Err(Error::Fixed("ERR value is out of range, value must between -2147483648 and 2147483647"));
@@ -371,7 +374,7 @@ pub(crate) fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
 }
 
 /// Returns the index of the database that a session names with this number, or an error if there is none.
-pub(crate) fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
+pub fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
     match u64::try_from(number) {
         Ok(0) if !session.in_script => Ok(session.default_database(config)),
         Ok(number) if number < config.databases => Ok(number as usize),

@@ -123,7 +123,7 @@ const END: u32 = SLOT_COUNT as u32;
 
 /// First option of a SCAN from a gateway. The call covers the cursor's slot and those that follow it, up to the
 /// first that this node does not own. It fails if this node does not own the cursor's slot.
-pub(crate) const OWNED: &[u8] = b"OWNED";
+pub const OWNED: &[u8] = b"OWNED";
 
 /// A position in the order of SCAN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,7 +153,7 @@ impl KeyspaceCursor {
 }
 
 /// The hash slot at which a cursor continues.
-pub(crate) fn slot_of_cursor(cursor: u64) -> Slot {
+pub fn slot_of_cursor(cursor: u64) -> Slot {
     let number = (cursor >> (EPOCH_BITS + POSITION_BITS)) % SLOT_COUNT as u64;
     Slot::new(number as u16).expect("a remainder of SLOT_COUNT")
 }

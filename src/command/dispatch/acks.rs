@@ -4,7 +4,10 @@
 //! A reply waits for the last change of its slot, even if another client has made it. So a client that failed to
 //! take a lock has not seen a state that a crash can undo.
 //!
-//! In the databases 1 to 15, unconditional SETs wait too: applications keep queues there, whose loss is more than a miss.
+//! Only a SET that creates its key in database 0 does not wait, so a crash never brings back an old value. Applications keep
+//! queues in the other databases, whose loss is more than a miss.
+//!
+//! While a replica does not respond, a write that must not run twice waits before it runs. Its client may time out and retry.
 //!
 //! A write is refused before it runs if its slot has fewer replicas than `min-replicas-to-write`. So is one that would
 //! wait and adds data that must not be evicted, if no replica has room for it. A replica that is merely missing refuses
@@ -12,7 +15,7 @@
 
 use smallvec::SmallVec;
 
-use crate::cache::rule_effects::is_pinned;
+use crate::cache::rule_effects::may_evict;
 use crate::core::context::{Cx, WorkerLocal, WorkerState};
 use crate::core::keys;
 use crate::core::registry::Command;
@@ -24,12 +27,13 @@ use crate::core::spec::{CommandGroup, Spec};
 use larder_base::slot::{Slot, slot_in};
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_table::SlotRange;
-use larder_config::choices::{EvictionPolicy, WriteAcks};
+use larder_config::choices::WriteAcks;
 use larder_hub::Hub;
 use larder_hub::mailboxes::replication::WritePosition;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::shard_set::ShardSet;
+use larder_store::write_order::WriteKind;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
 #[inline]
@@ -52,13 +56,55 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     let misses_copy = !runs_commands && (spec.has(WRITE) || reads) && note_slots(cx, command, args);
     let waits = match mode {
         WriteAcks::Auto => {
-            misses_copy || cx.session.db != 0 || spec.acks.waits(args) || cx.hub.replication.is_lagging()
+            misses_copy
+                || cx.session.db != 0
+                || spec.acks.waits(args)
+                || cx.hub.replication.is_lagging()
+                || spec.kind == WriteKind::Overwrite && has_old_copy(cx)
         }
         WriteAcks::All => true,
         WriteAcks::None => false,
     };
     if let Some(writes) = &mut cx.session.replicated_writes {
         writes.end_command(waits, runs_commands || !cx.data.keeps_locks);
+    }
+}
+
+/// Whether a replica may have an old value in the slot of a SET: one that this SET has replaced, or that was deleted or
+/// evicted just before.
+fn has_old_copy(cx: &mut Cx<'_>) -> bool {
+    // Without a slot, the SET belongs to a script, whose reply waits anyway.
+    let Some(slot) = cx.slot else { return false };
+    let shard_map = cx.hub.keyspace.shard_map();
+    let number = shard_map.shard_of(slot);
+    let Some(shard) = cx.data.guard(number) else { return false };
+    let Some(changeset) = shard.last_invalidation(shard_map.slot_in_shard(slot)) else { return false };
+    changeset == shard.open_changeset()
+        || !cx.hub.replication.is_applied(WritePosition { slot: Some(slot), shard: number as u8, changeset })
+}
+
+/// Whether a request must wait before it runs, because a replica of its slot does not respond.
+#[cold]
+pub(crate) fn awaits_replica(
+    worker: &WorkerLocal,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+    slot: Slot,
+) -> bool {
+    if !worker.hub.replication.is_unresponsive(slot)
+        || worker.state.config().cluster_write_acks == WriteAcks::None
+    {
+        return false;
+    }
+    let may_write = |spec: &Spec| spec.has(WRITE) || spec.script.is_some() && !spec.has(READONLY);
+    match &session.transaction {
+        Some(transaction) => {
+            command.spec.multi == MultiRule::Exec
+                && transaction.queue.iter().any(|(queued, _)| may_write(queued.spec))
+        }
+        // A purge must go on once it has begun, and a second flush or purge causes only misses.
+        None => may_write(command.spec) && command.spec.has_keys() && !(command.spec.is_idempotent)(args),
     }
 }
 
@@ -180,15 +226,13 @@ pub(crate) fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand
     if !spec.has(WRITE) || spec.group == CommandGroup::Scripting || !worker.has_lease {
         return Ok(());
     }
-    let config = worker.config();
+    let config = worker.config.snapshot();
     let required = config.required_replicas();
     let waits = match config.cluster_write_acks {
         WriteAcks::Auto => command.is_nested || db != 0 || spec.acks.waits(args),
         mode => mode == WriteAcks::All,
     };
     let needs_room = waits && spec.has(DENYOOM) && !command.allows_oom && hub.replication.lacks_room();
-    let keeps_keys =
-        config.maxmemory_policy == EvictionPolicy::NoEviction || config.maxmemory_policy.is_volatile();
     let view: &RoutingView = worker.routing.current(&hub.cluster.router);
     let replicas = |slot: u16| view.table.in_sync(slot).map(|member| member.id);
     if !spec.has_keys() {
@@ -209,7 +253,7 @@ pub(crate) fn check(hub: &Hub, worker: &mut WorkerState, command: PlannedCommand
         if replicas(slot.number()).count() < required {
             result = Err(Error::NoReplicas);
         } else if needs_room
-            && (keeps_keys || is_pinned(hub, db, &args[at]))
+            && !may_evict(hub, config, db, &args[at])
             && !hub.replication.has_room(slot, replicas(slot.number()))
         {
             result = Err(Error::ReplicaOutOfMemory);

@@ -47,6 +47,12 @@ pub(crate) fn check(
     } else {
         route::admit(worker, session, command, *args)?
     };
+    if let Some(slot) = slot
+        && worker.state.is_restricted
+        && acks::awaits_replica(worker, session, command, *args, slot)
+    {
+        return Err(hold_write(worker, session, slot));
+    }
     if command.spec.has(DENYOOM) {
         let checked = check_memory(worker, session, command, *args);
         checked.inspect_err(|error| session.awaits_store = matches!(error, AdmitError::Retry))?;
@@ -57,6 +63,19 @@ pub(crate) fn check(
     }
     check_transaction(session, command)?;
     Ok(slot)
+}
+
+/// Lets a write wait in the place where it is dropped if its client leaves.
+#[cold]
+fn hold_write(worker: &WorkerLocal, session: &mut Session, slot: Slot) -> AdmitError {
+    if session.via_gateway() {
+        gateway::hold_for_slot(worker, session, slot)
+    } else if session.link().is_some() {
+        route::record_refusal(session, Some(slot));
+        Error::ClusterDown.into()
+    } else {
+        route::retry_or_reject(&worker.hub, session)
+    }
 }
 
 /// Evicts keys for a command that may use more memory, or rejects the command.

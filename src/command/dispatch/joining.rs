@@ -56,9 +56,6 @@ pub(crate) fn check(
     if !has_effects || spec.runs_while_joining {
         return Ok(());
     }
-    if session.retrying_since_ms == 0 {
-        session.retrying_since_ms = worker.state.now_ms.max(1);
-    }
-    let may_wait = worker.state.now_ms < session.retrying_since_ms + WAIT_MAX_MS;
+    let may_wait = session.note_retry(worker.state.mono_ms()) < WAIT_MAX_MS;
     Err(if may_wait { AdmitError::Retry } else { NOT_JOINED.into() })
 }

@@ -30,4 +30,4 @@ pub(crate) mod redact;
 pub(crate) mod restrictions;
 pub mod route;
 pub mod run;
-pub(crate) mod wait;
+pub mod wait;

@@ -48,10 +48,7 @@ pub(crate) fn check(
     if !must_wait || session.transaction.is_some() && !is_exec {
         return Ok(());
     }
-    if session.retrying_since_ms == 0 {
-        session.retrying_since_ms = worker.state.now_ms.max(1);
-    }
-    if worker.state.now_ms < session.retrying_since_ms + WRITE_DELAY_MAX_MS {
+    if session.note_retry(worker.state.mono_ms()) < WRITE_DELAY_MAX_MS {
         Err(AdmitError::Retry)
     } else {
         Ok(())

@@ -74,7 +74,7 @@ pub fn admit(
     }
     worker.state.touched_data = true;
     if slot.is_none() && changes_all_keys(command) && worker.hub.cluster.router.is_ownership_changing() {
-        return Err(retry_or_reject(&worker.hub, session, worker.state.now_ms));
+        return Err(retry_or_reject(&worker.hub, session));
     }
     match slot {
         Some(slot)
@@ -171,7 +171,6 @@ pub(crate) fn not_served_here(
 
 fn not_served_reason(hub: &Hub, worker: &mut WorkerState, session: &mut Session, slot: Slot) -> AdmitError {
     let router = &hub.cluster.router;
-    let now_ms = worker.now_ms;
     match router.locate(worker.routing.current(router), slot) {
         SlotLocation::Remote(_) if session.via_gateway() => AdmitError::Remote(Some(slot)),
         SlotLocation::Remote(address) => {
@@ -184,13 +183,13 @@ fn not_served_reason(hub: &Hub, worker: &mut WorkerState, session: &mut Session,
         SlotLocation::Unassigned => AdmitError::Rejected(Error::SlotNotServed),
         SlotLocation::Unplaced => {
             hub.cluster.request_placement(slot);
-            match retry_or_reject(hub, session, now_ms) {
+            match retry_or_reject(hub, session) {
                 AdmitError::Rejected(_) => AdmitError::Rejected(Error::DatabaseNotPlaced),
                 retry => retry,
             }
         }
         // The slot may be served again by now, so the next try decides.
-        SlotLocation::Paused | SlotLocation::Local => retry_or_reject(hub, session, now_ms),
+        SlotLocation::Paused | SlotLocation::Local => retry_or_reject(hub, session),
     }
 }
 
@@ -215,13 +214,12 @@ pub(crate) fn changes_all_slots(command: &Command, db: usize) -> bool {
 /// Retries a command, or rejects it after the longest pause. `execute` resets the start of the pause after
 /// the reply.
 #[cold]
-pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitError {
+pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session) -> AdmitError {
     let counters = &hub.cluster.counters;
     if session.retrying_since_ms == 0 {
         increment(&counters.commands_paused);
-        session.retrying_since_ms = now_ms.max(1);
     }
-    if now_ms < session.retrying_since_ms + MIGRATION_PAUSE_MAX_MS {
+    if session.note_retry(hub.clock.mono_ms()) < MIGRATION_PAUSE_MAX_MS {
         return AdmitError::Retry;
     }
     AdmitError::Rejected(Error::SlotNotServed)
@@ -248,6 +246,7 @@ pub(crate) fn is_redirect(error: &Error) -> bool {
             | Error::DatabaseNotPlaced
             | Error::HoldEnded(_)
             | Error::SlotBusy
+            | Error::LateWrite
             | Error::Moved { .. }
     )
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use crate::admin::{latency, monitor, slowlog};
 use crate::cache::{rule_effects, sample};
+use crate::cluster::write_order;
 use crate::core::context::{Cx, WorkerLocal};
 use crate::core::data::Data;
 use crate::core::registry::{self, Command};
@@ -93,6 +94,7 @@ pub fn run(
     // Another key has a wrong type, but none has data, so the client stays blocked.
     let is_wrong_type = cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);
+    write_order::evict_late_fills(&mut cx);
     locks::unlock(&mut cx);
     growth::settle(&mut cx);
     if cx.worker.released_shards.is_some() {
@@ -224,16 +226,27 @@ fn call_sampled(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> 
 
 #[inline(always)]
 fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    let result = if cx.data.rules.is_some() && command.spec.has(WRITE) {
-        rule_effects::call_handler(cx, command, *args)
-    } else {
+    let result = if !command.spec.has(WRITE) {
         (command.handler)(cx, *args)
+    } else if cx.worker.is_cluster_member {
+        write_order::call_in_order(cx, command.spec, *args, |cx| call_write(cx, command, args))
+    } else {
+        call_write(cx, command, args)
     };
     if command.spec.has(WRITE) && result.is_ok() {
         sample::simulate_write(cx, command.spec, args);
     }
     locks::record_effects(cx, command, args);
     result
+}
+
+#[inline(always)]
+fn call_write(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
+    if cx.data.rules.is_some() {
+        rule_effects::call_handler(cx, command, *args)
+    } else {
+        (command.handler)(cx, *args)
+    }
 }
 
 /// Sends a command to MONITOR clients although its flags exclude it. Scripts use it, so that they appear

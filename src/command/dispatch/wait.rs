@@ -40,7 +40,7 @@ pub(crate) struct WaitRequest<'a> {
 ///
 /// # Errors
 /// The timeout is not a number, too large, or negative.
-pub(crate) fn parse_timeout(text: &[u8]) -> Result<Option<u64>, Error> {
+pub fn parse_timeout(text: &[u8]) -> Result<Option<u64>, Error> {
     let seconds = match long_double::parse(text).ok_or(Error::TimeoutNotAFloat)? {
         ParsedDecimal::Finite(seconds) => seconds.to_f64(),
         ParsedDecimal::Infinite if text.first() == Some(&b'-') => f64::NEG_INFINITY,
@@ -188,7 +188,7 @@ pub(crate) fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
 }
 
 /// Returns whether a request may block outside MULTI.
-pub(crate) fn may_block(command: &Command, args: Args<'_>) -> bool {
+pub fn may_block(command: &Command, args: Args<'_>) -> bool {
     match command.spec.blocking.map(|rule| rule.timeout) {
         None => false,
         Some(TimeoutArg::First | TimeoutArg::Last) => true,

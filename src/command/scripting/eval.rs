@@ -209,7 +209,7 @@ fn take_cache(worker: &mut WorkerState) -> Box<ScriptCache> {
 }
 
 /// Caches a script as EVAL does, without running it.
-pub(crate) fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
+pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
     let mut cache = take_cache(worker);
     // The node that runs an invalid script reports the error.
     drop(cache.by_body(hub, body, worker.config().lua_limit_bytes() as usize, worker.last_end_ns));

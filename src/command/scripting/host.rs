@@ -290,9 +290,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             if !self.script_run.may_restart() {
                 return Ok(Some(SLOTS_MIGRATING));
             }
-            if let route::AdmitError::Rejected(error) =
-                route::retry_or_reject(self.cx.hub, self.cx.session, self.cx.now_ms)
-            {
+            if let route::AdmitError::Rejected(error) = route::retry_or_reject(self.cx.hub, self.cx.session) {
                 return Ok(Some(error));
             }
             self.cx.must_retry = true;

@@ -10,7 +10,7 @@
 //! - [`interpreter_cache`]: each worker's interpreter and compiled scripts.
 
 pub(crate) mod caught_errors;
-pub(crate) mod eval;
+pub mod eval;
 pub(crate) mod flags;
 pub mod function;
 pub(crate) mod host;

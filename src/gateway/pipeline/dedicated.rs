@@ -7,11 +7,12 @@ use crate::account::Charge;
 use crate::context::GatewayContext;
 use crate::link::Caller;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::plan::{RemoteBlockingCommand, record_reads};
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::script_sync::sync_needed;
 use crate::upstream::{Purpose, UpstreamKey};
 use larder_base::slot::Slot;
-use larder_command::cluster::gateway::{PartTarget, RemoteBlockingCommand, record_reads};
+use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::session::ReplyMode;
 use larder_command::transaction;
 use larder_resp::args::Args;
@@ -28,6 +29,7 @@ impl Pipeline {
         command: RemoteBlockingCommand,
     ) {
         self.view = None;
+        self.arrivals.begin_batch(context.worker.state.mono_ms(), false);
         let spec = command.command().spec;
         if spec.blocking.is_none() {
             // Like any forwarded request, it may need its script, its user and the tracking of its keys at the other node.
@@ -72,13 +74,7 @@ impl Pipeline {
         reply: &mut Reply,
         slot: Slot,
         args: Args<'_>,
-    ) -> bool {
-        let view = self.current_view(context.worker);
-        if self.watch.is_none() && view.is_local(slot) {
-            // The slot has just migrated to this node.
-            self.stall_until_retry();
-            return false;
-        }
+    ) {
         // Keys that were watched on this node have migrated with their slot. The watch of others was lost when the client
         // moved to another thread.
         let has_earlier_keys =
@@ -93,13 +89,11 @@ impl Pipeline {
         // WATCH has no error for this. The client learns of it from EXEC, and repeats its transaction as after any
         // conflict.
         if watch.broken {
-            reply.ok();
-            return true;
+            return reply.ok();
         }
         let part = RequestPart::new(PartTarget::Slot(slot), encode(args), 1);
         self.send_request(context, reply, PendingRequest::single(RequestKind::Watch, part, false));
         self.barrier = true;
-        true
     }
 
     /// Sends WATCH. If its slot has come to this node while it was held, it takes a link to this node.
@@ -147,6 +141,7 @@ impl Pipeline {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
             part.user = Some(Caller::of(context.session, &mut self.caller));
+            part.stamp = Some(self.arrivals.stamp());
             part.is_cached = self.caches_keys;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }

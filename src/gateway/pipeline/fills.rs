@@ -16,9 +16,9 @@ use tokio::time::{Sleep, sleep};
 use super::Pipeline;
 use crate::context::GatewayContext;
 use crate::pending::{PartState, RequestKind, RequestPart};
+use crate::plan::RemoteBlockingCommand;
 use crate::remote_blocking::{RemoteBlock, RemoteWaiter};
 use crate::retry::denial;
-use larder_command::cluster::gateway::RemoteBlockingCommand;
 use larder_command::core::link::PROVISIONAL;
 use larder_hub::cache::key_shapes::WAIT_MAX_MS;
 use larder_hub::clients::blocked::UnblockReason;
@@ -139,7 +139,7 @@ impl Pipeline {
         let view = context.worker.hub.cluster.router.view();
         for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
             part.state = PartState::Unsent;
-            part.held_since_ms = 0;
+            part.held_since_ms = None;
             if let Some(client) = &mut part.client {
                 client.is_repeating = true;
             }

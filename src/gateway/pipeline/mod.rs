@@ -30,11 +30,14 @@
 //! requests. The size of a reply is estimated until it arrives. With the requests, they are at most
 //! `Config::backlog_bytes`, except for the first request.
 
+mod abandonment;
+mod arrivals;
 mod dedicated;
 mod fills;
 mod hedged_reads;
 mod retries;
 mod room;
+mod send;
 mod wait;
 mod waves;
 
@@ -54,27 +57,24 @@ use crate::account::Account;
 use crate::call::ReplyNotifier;
 use crate::context::GatewayContext;
 use crate::link::Caller;
-use crate::local::run_locally;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::pipeline::arrivals::Arrivals;
 use crate::pipeline::fills::FillPoll;
-use crate::pool::{UpstreamPool, Watcher};
+use crate::plan::{
+    GatewayPlan, MergeRule, PlannedPart, RemoteBlockingCommand, plan, record_reads, remember_scripts,
+};
+use crate::pool::Watcher;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
-use crate::script_sync::sync_needed;
 use crate::transfer;
-use crate::upstream::{Upstream, UpstreamKey};
+use crate::upstream::Upstream;
 use larder_base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY_MS};
 use larder_base::slot::Slot;
-use larder_cluster::routing::{RoutingView, VersionedView};
-use larder_command::cluster::gateway::{
-    GatewayPlan, MergeRule, PartTarget, PlannedPart, RemoteBlockingCommand, plan, record_reads,
-    remember_scripts,
-};
+use larder_cluster::routing::VersionedView;
+use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::link::LinkClient;
 use larder_command::core::session::{ReplyMode, Session};
 use larder_command::dispatch::run::feed_monitors_forwarded;
 use larder_hub::Hub;
-use larder_hub::cache::rules::RuleReader;
 use larder_hub::clients::Client;
 use larder_resp::args::Args;
 use larder_resp::output::OutputMark;
@@ -94,6 +94,9 @@ struct WatchUpstream {
 pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     pending: VecDeque<PendingRequest>,
+    /// The requests after those, which get no reply because the connection closes.
+    dropped: Vec<PendingRequest>,
+    arrivals: Arrivals,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,
     /// Routing view of this batch.
@@ -144,6 +147,8 @@ impl Pipeline {
         Self {
             notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
+            dropped: Vec::new(),
+            arrivals: Arrivals::new(hub.clock.mono_ms()),
             mark: None,
             view: None,
             deferred_bytes: 0,
@@ -209,6 +214,7 @@ impl Pipeline {
     /// `client-output-high-watermark`.
     pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
         let hub = &worker.hub;
+        self.arrivals.begin_batch(worker.state.mono_ms(), self.notifier.is_leaving.get());
         self.backlog_bytes = worker.state.config().backlog_bytes();
         self.view = None;
         self.high_watermark_bytes = if pause_bytes == 0 { usize::MAX } else { pause_bytes as usize };
@@ -221,11 +227,15 @@ impl Pipeline {
         }
     }
 
-    /// Whether the next request must wait to preserve the order, or because too many are pending. Call it for each request.
+    /// Whether the next request must wait to preserve the order, or because too many are pending. Call it for each request,
+    /// with the bytes of input behind it. It also stamps the request.
     #[inline]
-    pub fn must_wait(&mut self) -> bool {
+    pub fn must_wait(&mut self, session: &mut Session, later_bytes: usize) -> bool {
         self.has_later_request = true;
         self.stalled = self.barrier || !self.pending.is_empty() && self.is_full();
+        if !self.stalled {
+            self.arrivals.begin_request(session, later_bytes);
+        }
         self.stalled
     }
 
@@ -283,12 +293,12 @@ impl Pipeline {
         if context.worker.hub.clients.has_monitors() && context.session.via_gateway() {
             feed_monitors_forwarded(context.worker, context.session, args);
         }
-        let accepted = self.start(context, reply, plan, args, raw);
+        self.start(context, reply, plan, args, raw);
         // CLIENT CACHING holds for the next command, or for the whole of a transaction.
-        if accepted && context.session.transaction.is_none() {
+        if context.session.transaction.is_none() {
             context.session.caching.has_override = false;
         }
-        if accepted && is_suppressed {
+        if is_suppressed {
             // Pending requests suppress their replies themselves.
             if self.pending.len() == before {
                 reply.truncate_to(mark);
@@ -297,10 +307,10 @@ impl Pipeline {
                 context.session.reply_mode = ReplyMode::On;
             }
         }
-        accepted
+        true
     }
 
-    /// Starts a planned request. Returns false if it must wait.
+    /// Starts a planned request.
     fn start(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -308,7 +318,7 @@ impl Pipeline {
         plan: GatewayPlan,
         args: Args<'_>,
         raw: Option<&[u8]>,
-    ) -> bool {
+    ) {
         let is_exclusive = plan.is_exclusive();
         debug_assert!(
             !is_exclusive || self.pending.is_empty(),
@@ -329,13 +339,11 @@ impl Pipeline {
                 self.send_request(context, reply, PendingRequest { asks_to_wait, ..request });
                 // The request may turn into a blocking command, which must be the only pending one.
                 self.barrier |= asks_to_wait;
-                true
             }
             GatewayPlan::Split { merge_rule: MergeRule::FewestReplicas, .. }
                 if self.take_lost_writes(context) =>
             {
                 reply.integer(0);
-                true
             }
             GatewayPlan::Split { parts, merge_rule, writes } => {
                 // WAIT must not delay the other clients of a shared upstream.
@@ -343,7 +351,6 @@ impl Pipeline {
                 let parts = parts.into_iter().map(RequestPart::from).collect();
                 self.send_request(context, reply, PendingRequest::new(kind, parts, merge_rule, writes));
                 self.barrier |= is_exclusive;
-                true
             }
             GatewayPlan::Cover { mut coverage, merge_rule, writes, is_long } => {
                 coverage.began_ms = Some(context.worker.state.now_ms);
@@ -352,36 +359,37 @@ impl Pipeline {
                 let request = PendingRequest::new(request_kind(is_long), parts, merge_rule, writes);
                 self.send_request(context, reply, PendingRequest { coverage: Some(coverage), ..request });
                 self.barrier = true;
-                true
             }
             GatewayPlan::Block { slot, command: entry } => {
                 let command = RemoteBlockingCommand::new(entry, args, context.worker.state.now_ms);
                 self.begin_block(context, reply, slot, command);
-                true
             }
-            GatewayPlan::Watch { slot } => self.submit_watch(context, reply, slot, args),
+            GatewayPlan::Watch { slot } => {
+                self.submit_watch(context, reply, slot, args);
+            }
             GatewayPlan::Exec { part, writes, is_script } => {
                 self.submit_exec(
                     context,
                     reply,
                     PendingRequest::single(request_kind(is_script), part.into(), writes),
                 );
-                true
             }
             GatewayPlan::SplitExec(split) => {
                 self.submit_split_transaction(context, reply, *split);
-                true
             }
             GatewayPlan::Transfer(command) => {
                 let mut part = RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
-                part.state = PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
+                part.state = PartState::Sent(transfer::start(
+                    context.upstreams,
+                    &self.notifier,
+                    command,
+                    self.arrivals.stamp(),
+                ));
                 self.enqueue(context, reply, PendingRequest::single(RequestKind::Ordinary, part, true));
                 self.barrier = true;
-                true
             }
             GatewayPlan::Refused(error) => {
                 reply.error(&error);
-                true
             }
         }
     }
@@ -413,40 +421,6 @@ impl Pipeline {
         }
         self.send_parts(context, reply.proto(), &mut request);
         self.enqueue(context, reply, request);
-    }
-
-    /// Sends the parts of a request that are not done.
-    fn send_parts(&mut self, context: &mut GatewayContext<'_>, proto: Proto, request: &mut PendingRequest) {
-        let view = self.current_view(context.worker);
-        let mut sent = true;
-        let rules = context.worker.rules.current(&context.worker.hub.rules);
-        let meets_fill_leases = request.asks_to_wait || rules.is_some_and(RuleReader::has_guard);
-        let client =
-            meets_fill_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
-        // GETLEASE counts as a write, and may be part of a transaction.
-        let may_take_fill_lease = meets_fill_leases || request.writes;
-        for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
-            part.client = client;
-            part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
-            part.is_cached = self.caches_keys;
-            // A transaction may flush the database that it runs in.
-            let may_be_logged = part.slot().is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
-            if request.kind == RequestKind::Script || may_be_logged {
-                part.caller = Some(Caller::of(context.session, &mut self.caller));
-            }
-            sent &= self.send_part(context, &view, proto, &mut request.kind, request.writes, part);
-        }
-        if !sent {
-            self.retry_unsent();
-        }
-    }
-
-    /// Arranges the retry of a part that could not be sent.
-    fn retry_unsent(&mut self) {
-        // No upstream will report this part as failed. Later requests wait, or they would overtake it.
-        self.notifier.has_failures.set(true);
-        self.barrier = true;
-        self.schedule_retry();
     }
 
     fn enqueue(&mut self, context: &mut GatewayContext<'_>, reply: &mut Reply, mut request: PendingRequest) {
@@ -499,88 +473,6 @@ impl Pipeline {
         }
     }
 
-    /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot has no usable
-    /// owner, if the upstream is jammed, or if it `writes` and this node has no lease.
-    fn send_part(
-        &mut self,
-        context: &mut GatewayContext<'_>,
-        view: &RoutingView,
-        proto: Proto,
-        kind: &mut RequestKind,
-        writes: bool,
-        part: &mut RequestPart,
-    ) -> bool {
-        part.tried_ms = context.worker.state.now_ms;
-        let member = part.target.member(view).filter(|member| member.is_present());
-        if writes && !context.worker.hub.may_forward_writes(context.worker.state.has_lease) {
-            // With a redirect, the next attempt would come without a pause.
-            part.moved_to = None;
-            part.has_met_outage = true;
-            return false;
-        }
-        // A redirect is newer than the table of this node, so it holds even if that table names this node.
-        let is_local = member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
-        if is_local && *kind == RequestKind::Ordinary {
-            if let Some(done) = run_locally(context, proto, part, &self.notifier) {
-                part.state = PartState::Done(done);
-                return true;
-            }
-            // A script may hold the slot. The retry then takes a link to this node, on which it can wait for the end of
-            // the script.
-            if context.worker.hub.keyspace.has_reservations() {
-                *kind = RequestKind::Script;
-            }
-            part.state = PartState::Unsent;
-            return false;
-        }
-        let kind = *kind;
-        let Some(address) = part.moved_to.take().or_else(|| member.map(|member| member.peer_address)) else {
-            if let Some(slot) = part.slot() {
-                // A database has no owner before its first use.
-                context.worker.hub.cluster.request_placement(slot);
-                part.has_met_outage |= !view.table.is_unused_database(slot);
-            }
-            return false;
-        };
-        let key = UpstreamKey { address, proto, database: part.target.database() };
-        if kind == RequestKind::Blocking {
-            self.send_blocking(context, key, part);
-        } else if kind == RequestKind::Watch {
-            self.send_watch(context, key, part);
-        } else {
-            let upstream = self.upstream_for(context.upstreams, key, kind);
-            // The upstream may never have room again. An unsent part can still go to the next owner, or be hedged.
-            // A held write waits for a handshake here, where it is dropped if its client leaves.
-            let awaits_handshake = writes && part.has_met_outage && !upstream.is_connected();
-            if awaits_handshake || upstream.is_jammed(self.backlog_bytes) {
-                part.has_met_outage = true;
-                part.state = PartState::Unsent;
-                return false;
-            }
-            if kind == RequestKind::Script {
-                sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
-            }
-            part.send(&context.worker.hub, &upstream, &self.notifier);
-        }
-        context.worker.state.stats.gateway_remote.add(1);
-        true
-    }
-
-    /// Returns the shared upstream, or one for scripts.
-    fn upstream_for(&mut self, pool: &UpstreamPool, key: UpstreamKey, kind: RequestKind) -> Rc<Upstream> {
-        if kind != RequestKind::Script {
-            return pool.shared_upstream(key);
-        }
-        // The pending scripts of a client for one node share an upstream, which keeps their order.
-        self.script_upstreams.retain(|upstream| !upstream.is_closed());
-        if let Some(upstream) = self.script_upstreams.iter().find(|upstream| upstream.key() == key) {
-            return Rc::clone(upstream);
-        }
-        let upstream = pool.script_upstream(key);
-        self.script_upstreams.push(Rc::clone(&upstream));
-        upstream
-    }
-
     /// Writes the replies that are next in order, and retries failed parts.
     pub fn collect_replies(
         &mut self,
@@ -606,6 +498,10 @@ impl Pipeline {
         // Only the first request may reply, and it stays first until its last round, wave or repetition.
         while let Some(front) = self.pending.front_mut() {
             if !front.collect_replies() {
+                break;
+            }
+            if self.dedicated.as_ref().is_some_and(|dedicated| dedicated.take_reserved(front, &self.notifier))
+            {
                 break;
             }
             if front.begin_next_round(context.worker, &context.session.client, &self.notifier.account) {

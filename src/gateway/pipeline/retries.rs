@@ -8,11 +8,12 @@ use crate::call::CallOutcome;
 use crate::context::GatewayContext;
 use crate::failure::RequestClass;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::plan::MergeRule;
 use crate::retry::{MustClose, RetryPolicy, classify, denial, refuse, skip_absent_nodes};
 use larder_base::rng::Rng;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
-use larder_command::cluster::gateway::MergeRule;
+use larder_command::core::context::WorkerState;
 use larder_command::core::link::Refusal;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
@@ -45,8 +46,7 @@ impl Pipeline {
         // A repeated write could undo a dropped one that has run. So the connection closes before the first of those.
         let is_repeated = |part: &RequestPart| part.may_have_written && part.reply().is_none();
         let repeated = pending.iter().take(at).position(|request| request.parts.iter().any(is_repeated));
-        pending.truncate(repeated.unwrap_or(at));
-        self.later_waves.clear();
+        self.dropped.splice(..0, pending.drain(repeated.unwrap_or(at)..));
         self.is_closing = true;
     }
 
@@ -54,7 +54,6 @@ impl Pipeline {
     /// `GATEWAY_RETRY_MS`.
     pub(super) fn retry_or_fail(&mut self, context: &mut GatewayContext<'_>, proto: Proto, fired: bool) {
         context.worker.refresh_now();
-        let now_ms = context.worker.state.now_ms;
         let view = context.worker.hub.cluster.router.view();
         let mut retry_later = false;
         let mut failed_slots = SlotSet::default();
@@ -92,8 +91,10 @@ impl Pipeline {
                             // on a shared upstream.
                             request.kind = RequestKind::Script;
                         }
-                        self.record_failure(request.kind, part, &outcome, now_ms);
+                        self.record_failure(request.kind, part, &outcome, &context.worker.state);
                         let Ok(state) = policy.decide(context.worker, part, &outcome) else {
+                            part.state = PartState::Unsent;
+                            part.may_have_written = true;
                             self.close_at(&context.worker.hub, &mut pending, at);
                             break 'requests;
                         };
@@ -110,7 +111,7 @@ impl Pipeline {
             }
             // A client that leaves has probably timed out, and a late write could undo a newer one of its next connection.
             // Without an outage, it may only have nothing more to send.
-            if self.notifier.is_leaving.get() && request.is_held_by_outage() {
+            if self.notifier.is_leaving.get() && request.is_held() {
                 self.close_at(&context.worker.hub, &mut pending, at);
                 break;
             }
@@ -133,7 +134,7 @@ impl Pipeline {
         kind: RequestKind,
         part: &mut RequestPart,
         outcome: &CallOutcome,
-        now_ms: u64,
+        worker: &WorkerState,
     ) {
         match (kind, &mut self.watch, &self.remote_block) {
             (RequestKind::Watch, Some(watch), _) => {
@@ -143,11 +144,14 @@ impl Pipeline {
                 watch.broken |= watch.has_earlier_keys;
             }
             (RequestKind::Blocking, _, Some(remote_block)) => {
-                let has_waited = now_ms >= part.tried_ms + BLOCKED_MIN_MS;
+                let now_ms = worker.mono_ms();
+                let has_waited = part.tried_ms.is_some_and(|tried_ms| now_ms >= tried_ms + BLOCKED_MIN_MS);
                 if has_waited && !matches!(outcome, CallOutcome::Unsent) {
                     // This failure is independent of the last one. But after its timeout a command must end, also if
                     // each attempt meets a silent node.
-                    part.held_since_ms = remote_block.deadline_ms().map_or(0, |end_ms| end_ms.min(now_ms));
+                    let overdue_ms =
+                        remote_block.deadline_ms().map(|end_ms| worker.now_ms.saturating_sub(end_ms));
+                    part.held_since_ms = overdue_ms.map(|overdue_ms| now_ms.saturating_sub(overdue_ms));
                     part.redirects = 0;
                 }
             }

@@ -3,10 +3,11 @@
 use super::{Pipeline, request_kind};
 use crate::context::GatewayContext;
 use crate::pending::RequestKind;
+use crate::plan::GatewayPlan;
 use crate::upstream::UpstreamKey;
 use larder_base::limits::{GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES};
 use larder_cluster::routing::RoutingView;
-use larder_command::cluster::gateway::{GatewayPlan, PartTarget};
+use larder_command::cluster::gateway::PartTarget;
 use larder_resp::reply::Proto;
 
 impl Pipeline {

@@ -4,7 +4,7 @@
 use super::{Pipeline, request_kind};
 use crate::context::GatewayContext;
 use crate::pending::{PendingRequest, RequestPart};
-use larder_command::cluster::gateway::{SplitTransaction, has_part_run};
+use crate::plan::{SplitTransaction, has_part_run};
 use larder_command::transaction;
 use larder_hub::cluster::counters::increment;
 use larder_resp::reply::{Proto, Reply};
@@ -70,6 +70,7 @@ impl Pipeline {
         // The batch that began the transaction has ended, so its time, lease and view are outdated.
         context.worker.refresh_now();
         self.view = None;
+        self.arrivals.begin_batch(context.worker.state.mono_ms(), false);
         request.parts.extend(wave.into_iter().map(RequestPart::from));
         self.send_parts(context, proto, &mut request);
         if request.writes {

@@ -72,6 +72,10 @@ pub struct GatewayCounters {
     pub split_transactions: AtomicU64,
     /// Requests, or parts of one, that failed.
     pub errors: AtomicU64,
+    /// Invalidations that this gateway has delivered after their clients had left.
+    pub abandoned_writes: AtomicU64,
+    /// Keys that this node has evicted, because a late write could not take its place in their order.
+    pub late_evictions: AtomicU64,
 }
 
 /// Adds one to a counter.

@@ -8,7 +8,7 @@ use larder_cluster::id::NodeId;
 /// An outage counts as ended when no request has failed for this long.
 const QUIET_MS: u64 = 1_000;
 
-/// Unix time of the last failed request, by the node that it has waited for; `None` for slots without an owner.
+/// Monotonic time of the last failed request, by the node that it has waited for; `None` for slots without an owner.
 #[derive(Debug, Default)]
 pub struct Outages(Mutex<HashMap<Option<NodeId>, u64>>);
 

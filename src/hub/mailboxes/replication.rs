@@ -44,6 +44,9 @@ pub struct WritePosition {
 pub struct Replication {
     is_active: AtomicBool,
     is_lagging: AtomicBool,
+    /// Slots for which replies would wait for a replica that does not respond, and whether there are any.
+    unresponsive: SharedSlotSet,
+    has_unresponsive: AtomicBool,
     /// Whether `shortage` has any entry.
     lacks_room: AtomicBool,
     shortage: RwLock<Shortage>,
@@ -108,6 +111,8 @@ impl Replication {
         Self {
             is_active: AtomicBool::new(false),
             is_lagging: AtomicBool::new(false),
+            unresponsive: SharedSlotSet::default(),
+            has_unresponsive: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
             shortage: RwLock::default(),
             failovers: AtomicU32::new(0),
@@ -131,7 +136,7 @@ impl Replication {
         self.is_active.store(is_active || !self.detached.load().is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether a replica whose acknowledgements are required lags so far that even unconditional SETs wait for them.
+    /// Whether a replica whose acknowledgements are required lags so far that even SETs of new keys wait for them.
     #[inline]
     pub fn is_lagging(&self) -> bool {
         self.is_lagging.load(Ordering::Relaxed)
@@ -142,6 +147,25 @@ impl Replication {
         // Each command reads this cache line, so it is written only for a change.
         if self.is_lagging() != is_lagging {
             self.is_lagging.store(is_lagging, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether [`Self::is_unresponsive`] may be true for some slot.
+    #[inline]
+    pub fn has_unresponsive(&self) -> bool {
+        self.has_unresponsive.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write to the slot cannot be acknowledged soon, because a replica that counts does not respond.
+    pub fn is_unresponsive(&self, slot: Slot) -> bool {
+        self.unresponsive.contains(slot)
+    }
+
+    /// Sets the slots of [`Self::is_unresponsive`]. Calls must not overlap.
+    pub fn set_unresponsive(&self, slots: &SlotSet) {
+        if self.has_unresponsive() || !slots.is_empty() {
+            self.unresponsive.store(slots);
+            self.has_unresponsive.store(!slots.is_empty(), Ordering::Relaxed);
         }
     }
 
@@ -344,6 +368,11 @@ impl Replication {
             writes.dedup_by_key(|at| (at.shard, at.slot));
         }
         rarest.map(|(_, at)| at)
+    }
+
+    /// Whether all replicas that count have a write.
+    pub fn is_applied(&self, at: WritePosition) -> bool {
+        self.progress_at(at).is_applied(at)
     }
 
     /// Number of replicas that have a write.

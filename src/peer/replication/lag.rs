@@ -1,10 +1,10 @@
-//! Finds the changesets that a replica must have applied, or else lags so much that unconditional SETs wait for it.
+//! Finds the changesets that a replica must have applied, or else lags so much that SETs of new keys wait for it.
 //!
 //! Only the clock of the primary matters, so a replica that sends no acknowledgement lags, too.
 
 use std::collections::VecDeque;
 
-/// Age of a change that a replica lacks, from which unconditional SETs wait.
+/// Age of a change that a replica lacks, from which SETs of new keys wait.
 const LAG_MAX_MS: u64 = 100;
 /// Shortest time between two samples.
 const SAMPLE_MS: u64 = 5;

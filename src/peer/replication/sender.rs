@@ -1,8 +1,8 @@
 //! Sender: seals the logs of changed shards, and sends their changesets to each replica.
 //!
 //! One task closes changesets, and each replica has a task that sends them. Writes are batched for `GATHER_MS`, or until a
-//! reply waits for them. While a message is written to its connection, further changesets gather for the next one.
-//! A replica without credit gets no changesets. They stay in the log, which is bounded. Unconditional SETs wait for a replica
+//! reply waits for them and the last messages are answered.
+//! A replica without credit gets no changesets. They stay in the log, which is bounded. Even SETs of new keys wait for a replica
 //! that lags.
 //!
 //! These tasks share one replication thread. While the streams rest, they wait for the next write.
@@ -17,11 +17,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
 use crate::replication::receiver::RESPONSE_WAIT_MS;
-use crate::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
+use crate::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES, Reach};
 use crate::replication::streams::UnsealedShards;
+use crate::rpc::client::RpcError;
 use crate::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
 use crate::tick::{self, TICK_MS};
+use crate::transport::pool::{LinkError, Occupant};
 use crate::transport::threads::run_on;
 use larder_cluster::id::NodeProcess;
 use larder_store::keyspace::Keyspace;
@@ -64,7 +66,11 @@ pub(crate) async fn seal_changesets(node: Arc<Node>) {
         if unsealed.unfinished.is_empty() {
             let is_idle = hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
             let pause_ms = if is_idle { IDLE_GATHER_MS } else { GATHER_MS };
-            let flush = hub.replication.flush_requests().notified();
+            let flush = async {
+                hub.replication.flush_requests().notified().await;
+                // This is a group commit: the writes that arrive during one round trip share the next message.
+                streams.wait_for_responses().await;
+            };
             // Either way there may be changes.
             let _ = timeout(Duration::from_millis(pause_ms), flush).await;
         }
@@ -110,6 +116,8 @@ pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
             biased;
             () = run_on(node.threads().sealing(), sending) => {}
             () = fetch_responses(&node, to) => {}
+            // An idle stream would notice the crash of its replica only after a write has run.
+            () = node.rpc().pool().wait_for_disconnect(to.id) => {}
         }
         // A replica may refuse each stream.
         if node.clock().mono_ns() < opened_ns + REOPEN_MS * 1_000_000 {
@@ -180,6 +188,12 @@ async fn open(node: &Arc<Node>, to: NodeProcess) -> bool {
         Ok(response) => node.streams().open(to, number, &response),
         Err(error) => {
             tracing::debug!("cannot open a stream of changes: {error}");
+            node.streams().set_reach(to, Reach::Disconnected);
+            if let RpcError::Connection { address, error: LinkError::Unreachable(_), .. } = error
+                && node.rpc().pool().identify(address).await == Occupant::None
+            {
+                node.streams().set_reach(to, Reach::Gone);
+            }
             false
         }
     }

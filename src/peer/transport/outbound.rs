@@ -85,6 +85,10 @@ async fn connect_while_needed(
                 let registration = inner.connections.register(connection.describe(budget));
                 let (end, has_lasted) = connection.exchange(first, queue).await;
                 drop(registration);
+                if !matches!(end, DisconnectReason::Idle | DisconnectReason::SecretChanged) {
+                    // Nobody may be listening.
+                    let _ = inner.disconnects.send(peer);
+                }
                 if has_lasted {
                     backoff_ms = *PEER_BACKOFF_MS.start();
                 }

@@ -169,6 +169,12 @@ impl ConnectionPool {
         outbound::identify(&self.inner, address).await
     }
 
+    /// Waits until a connection to this node breaks. It also returns if more connections break than it can follow.
+    pub(crate) async fn wait_for_disconnect(&self, node: NodeId) {
+        let mut disconnects = self.inner.disconnects.subscribe();
+        while disconnects.recv().await.is_ok_and(|peer| peer != node) {}
+    }
+
     /// Returns the addresses at which a connection attempt has failed since the last call, and no later one has succeeded.
     pub(crate) fn take_failed_addresses(&self) -> HashSet<SocketAddr> {
         std::mem::take(&mut *self.inner.failed_addresses.lock())

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::connections::ConnectionRegistry;
@@ -19,6 +19,7 @@ use crate::tick;
 use crate::transport::noise::Secrets;
 use larder_base::clock::Clock;
 use larder_base::format::FormatLevels;
+use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_hub::cluster::links::Link;
@@ -146,6 +147,8 @@ pub(crate) struct PoolState {
     pub accepted: Mutex<AcceptedConnections>,
     /// Addresses whose last connection attempt has failed or is pending. The node takes them periodically.
     pub failed_addresses: Mutex<HashSet<SocketAddr>>,
+    /// The peers whose connections break, as they do at once when a process is killed.
+    pub disconnects: broadcast::Sender<NodeId>,
     pub connections: Arc<ConnectionRegistry>,
     pub clock: Clock,
     pub closed: watch::Sender<bool>,
@@ -191,6 +194,7 @@ impl PoolState {
             outgoing: Mutex::default(),
             accepted: Mutex::default(),
             failed_addresses: Mutex::default(),
+            disconnects: broadcast::Sender::new(CLUSTER_NODES_MAX),
             connections: Arc::default(),
             clock,
             closed: watch::Sender::new(false),

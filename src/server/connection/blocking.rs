@@ -20,12 +20,12 @@ use crate::connection::blocked_request::BlockedRequest;
 use crate::connection::held::hold;
 use crate::connection::scratch::{Scratch, reply_buffer};
 use larder_base::limits::MIGRATION_PAUSE_RETRY_MS;
-use larder_command::cluster::gateway::RemoteBlockingCommand;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_command::core::session::{Closing, ReplyMode, Session};
 use larder_command::dispatch::blocking::{self, ParkedCommand};
 use larder_command::dispatch::execute::{CommandOutcome, execute, record_timeout};
+use larder_gateway::{RemoteBlockingCommand, reserve};
 use larder_hub::clients::blocked::{UnblockReason, WaitState};
 use larder_resp::args::OwnedArgs;
 use larder_resp::error::Error;
@@ -144,10 +144,18 @@ impl Connection {
     /// Ends the wait, takes the session back and sends the reply.
     fn unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, parked: Option<Box<ParkedCommand>>) {
         self.clear_blocked(scratch);
-        let Some(parked) = parked else {
+        let Some(mut parked) = parked else {
             self.movable.state = ConnectionState::Aborted;
             return;
         };
+        reserve(
+            &scratch.worker.hub,
+            &mut parked.session,
+            &mut parked.reply,
+            parked.command,
+            parked.args.as_args(),
+            parked.slot,
+        );
         let ParkedCommand { session, reply, .. } = *parked;
         self.movable.session = session;
         self.movable.session.caching.has_override = false;
@@ -197,6 +205,14 @@ impl Connection {
             }
             CommandOutcome::Done => {
                 self.movable.session.queue_ticket = None;
+                reserve(
+                    &scratch.worker.hub,
+                    &mut self.movable.session,
+                    &mut reply,
+                    parked.command,
+                    parked.args.as_args(),
+                    parked.slot,
+                );
                 self.append_late_reply(scratch, reply);
                 // A request that was refused for lack of a lease gets that reply.
                 let touched_data = scratch.worker.state.touched_data;

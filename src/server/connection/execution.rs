@@ -128,7 +128,7 @@ impl Connection {
                     }
                 },
             };
-            if !self.execute_one(&rest[..length], args, worker, reply) {
+            if !self.execute_one(&rest[..length], rest.len() - length, args, worker, reply) {
                 self.start_next_reads(&rest[length..], scanned, worker);
                 break;
             }
@@ -234,12 +234,13 @@ impl Connection {
         }
     }
 
-    /// Executes the request that `input` consists of. Without `args`, the scanner has them. Returns false if the request
-    /// must wait.
+    /// Executes the request that `input` consists of, and that has `later_bytes` behind it. Without `args`, the scanner has them.
+    /// Returns false if the request must wait.
     #[inline]
     fn execute_one(
         &mut self,
         input: &[u8],
+        later_bytes: usize,
         args: Option<Args<'_>>,
         worker: &mut WorkerLocal,
         reply: &mut Reply,
@@ -250,6 +251,7 @@ impl Connection {
                 "closing {}: it sent an HTTP request (possible cross-protocol attack)",
                 self.guard.client.peer
             );
+            self.movable.session.closing = Some(Closing::Now);
             self.movable.state = ConnectionState::Aborted;
             return false;
         }
@@ -263,7 +265,11 @@ impl Connection {
             worker.hub.clients.set_blocked(&self.guard.client, true);
             return false;
         }
-        if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
+        if self
+            .pipeline
+            .as_mut()
+            .is_some_and(|pipeline| pipeline.must_wait(&mut self.movable.session, later_bytes))
+        {
             return false;
         }
         let link_mark =

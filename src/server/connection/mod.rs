@@ -185,7 +185,11 @@ impl Connection {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }
-                NextStep::Close => return Poll::Ready(()),
+                NextStep::Close => {
+                    self.keep_invalidations(&mut scratch.worker);
+                    self.return_reserved();
+                    return Poll::Ready(());
+                }
             }
         }
     }
@@ -340,9 +344,12 @@ impl Connection {
 
     /// Decides whether to close or to wait when the socket has no input.
     fn on_no_input(&mut self) -> NextStep {
-        // Unsent replies and offloaded scripts must finish before a shutdown closes the connection.
+        // Unsent or reserved replies and offloaded scripts must finish before a shutdown closes the connection.
         let is_offloaded = self.movable.blocked.as_ref().is_some_and(|blocked| blocked.is_offloaded);
-        let has_work = self.movable.unsent.is_some() || self.awaits_remote_replies() || is_offloaded;
+        let has_work = self.movable.unsent.is_some()
+            || self.awaits_remote_replies()
+            || is_offloaded
+            || self.movable.session.link().is_some_and(|link| link.reservation.is_some());
         if self.is_draining() && !has_work { self.close_gracefully() } else { NextStep::Wait }
     }
 

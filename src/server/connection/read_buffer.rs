@@ -22,7 +22,7 @@ use larder_base::limits::{
 use larder_command::core::context::WorkerLocal;
 use larder_command::dispatch::prefetch::Access;
 use larder_hub::clients::admission::Ticket;
-use larder_hub::clients::{Client, flag};
+use larder_hub::clients::flag;
 use larder_hub::events::action::Cause;
 use larder_resp::error::ProtocolError;
 use larder_store::index::prefetch::PrefetchTarget;
@@ -73,7 +73,7 @@ impl Connection {
             Poll::Ready(Ok(length)) if length > 0 => length,
             Poll::Ready(end) => return self.on_read_end(end),
         };
-        count_read(worker, &self.guard.client, length);
+        self.count_read(worker, length);
         // A command with several keys prefetches them itself.
         let has_one_key = worker.lookahead.access != Access::SeveralKeys;
         if self.movable.unsent.is_none() && self.pipeline.is_none() && has_one_key {
@@ -152,7 +152,7 @@ impl Connection {
         match self.stream.poll_read_append(cx, &mut self.movable.input) {
             Poll::Pending => self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => {
-                count_read(&scratch.worker, &self.guard.client, length);
+                self.count_read(&scratch.worker, length);
                 self.movable.missing_bytes = self.movable.missing_bytes.saturating_sub(length);
                 self.publish_input_size();
                 self.check_query_limit(cx, scratch)
@@ -301,11 +301,15 @@ impl Connection {
         let free_bytes = if self.movable.admission.has_reserved_buffer() { 0 } else { spare_bytes };
         client.query_free_bytes.store(free_bytes, Ordering::Relaxed);
     }
-}
 
-/// Adds a read of `length` bytes to the statistics.
-fn count_read(worker: &WorkerLocal, client: &Client, length: usize) {
-    client.net_input_bytes.add(length as u64);
-    worker.state.stats.reads_processed.add(1);
-    worker.state.stats.net_input_bytes.add(length as u64);
+    /// Adds a read of `length` bytes to the statistics, and tells the gateway of its time.
+    #[inline]
+    fn count_read(&mut self, worker: &WorkerLocal, length: usize) {
+        self.guard.client.net_input_bytes.add(length as u64);
+        worker.state.stats.reads_processed.add(1);
+        worker.state.stats.net_input_bytes.add(length as u64);
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.record_input(&self.guard.context.upstreams, length, !self.movable.input.is_empty());
+        }
+    }
 }

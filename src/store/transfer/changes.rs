@@ -12,7 +12,7 @@ use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
 use crate::key::Key;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
-use crate::observe::change::{Change, Edit};
+use crate::observe::change::{Change, Edit, KeyState};
 use crate::stored_string::StoredString;
 use crate::transfer::changeset::{Changeset, put_frame};
 use crate::transfer::encode::EntryEncoder;
@@ -56,7 +56,7 @@ impl LogWriter<'_> {
         let bytes_before = self.log.bytes();
         // A long key could exceed a record, and only a listed key can be split into several.
         let is_recorded = change.key.len() <= INLINE_KEY_MAX && self.record_change(change);
-        self.log.mark_changed(change.slot);
+        self.log.mark_changed(change.slot, change.before != KeyState::Absent);
         if !is_recorded {
             self.log.list(change.key);
         }
@@ -214,7 +214,7 @@ impl LogWriter<'_> {
         }
         self.stop_tracker(key.bytes);
         *self.encoder.has_changed = true;
-        self.log.mark_changed(key.hashed.slot);
+        self.log.mark_changed(key.hashed.slot, true);
         self.log.list(key.bytes);
         if let Some(handle) = self.encoder.table.peek(key) {
             self.raise_seal_cost(handle, SealCost::High);

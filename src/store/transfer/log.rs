@@ -52,6 +52,8 @@ pub(crate) struct ReplicationLog {
     shard: usize,
     /// For each slot of the shard, the changeset with its last change, or [`NOT_LOGGED`].
     slots: Vec<u64>,
+    /// For each slot, the last changeset that has changed or removed an existing key; 0 for none.
+    invalidations: Vec<u64>,
     /// Number of the changeset that takes the present changes. It grows by one whenever a changeset is sealed.
     pub(crate) open_changeset: u64,
     /// Encoded changes of the open changeset.
@@ -79,6 +81,7 @@ impl ReplicationLog {
         Self {
             shard,
             slots: vec![NOT_LOGGED; slots],
+            invalidations: vec![0; slots],
             open_changeset: first_changeset,
             records: Vec::new(),
             segments: Vec::new(),
@@ -124,10 +127,18 @@ impl ReplicationLog {
         }
     }
 
-    /// Records that a logged slot changes.
-    pub(super) fn mark_changed(&mut self, slot: LocalSlot) {
+    /// See [`Shard::last_invalidation`](crate::shard::Shard::last_invalidation).
+    pub(super) fn last_invalidation(&self, slot: LocalSlot) -> Option<u64> {
+        self.invalidations.get(slot.index()).copied().filter(|&changeset| changeset != 0)
+    }
+
+    /// Records that a logged slot changes. All changes `invalidate` a value of the replicas, except for a new key.
+    pub(super) fn mark_changed(&mut self, slot: LocalSlot, invalidates: bool) {
         debug_assert!(self.has_slot(slot), "the mark would add the slot to the log");
         self.slots[slot.index()] = self.open_changeset;
+        if invalidates {
+            self.invalidations[slot.index()] = self.open_changeset;
+        }
     }
 
     /// Logs the changes of a slot from now on.
@@ -166,7 +177,8 @@ impl ReplicationLog {
     /// Memory of the log that counts towards `maxmemory`, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let uncounted_bytes = self.slots.len() * UNCOUNTED_BYTES_PER_SLOT;
-        self.slots.capacity() * size_of::<u64>() + self.buffer_bytes().saturating_sub(uncounted_bytes)
+        (self.slots.capacity() + self.invalidations.capacity()) * size_of::<u64>()
+            + self.buffer_bytes().saturating_sub(uncounted_bytes)
     }
 
     /// Memory of the changes in bytes. It excludes one changeset's worth of strings that are shared with the keyspace,
@@ -338,7 +350,7 @@ impl ReplicationLog {
     /// Records that a slot has lost all its keys, if it is logged.
     pub(crate) fn record_clear(&mut self, local: LocalSlot, slot: Slot) {
         if self.has_slot(local) {
-            self.slots[local.index()] = self.open_changeset;
+            self.mark_changed(local, true);
             put_frame(local, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
         }
     }

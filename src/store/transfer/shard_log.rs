@@ -17,6 +17,7 @@ use crate::shard::Shard;
 use crate::transfer::changeset::Changeset;
 use crate::transfer::dirty_keys::MIGRATION_DB;
 use crate::transfer::log::{ReplicationLog, SealCost};
+use larder_base::slot::Slot;
 
 /// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
 const BACKLOG_SHARE: u64 = 8;
@@ -25,6 +26,18 @@ const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 const BACKLOG_BYTES_MAX: u64 = 256 << 20;
 
 impl Keyspace {
+    /// Calls [`WriteHistory::record_replicated`](crate::write_order::WriteHistory::record_replicated) for these slots.
+    /// `now_ms` is on the monotonic clock. No lock may be held.
+    pub fn record_replicated(&self, slots: impl Iterator<Item = Slot>, now_ms: u64) {
+        let mut locked: Option<ShardGuard<'_>> = None;
+        for slot in slots {
+            let shard = self.shard_map().shard_of(slot);
+            drop(locked.take_if(|guard| guard.number() != shard));
+            let guard = locked.get_or_insert_with(|| self.lock(shard));
+            guard.history.record_replicated(self.shard_map().slot_in_shard(slot), now_ms.cast_signed());
+        }
+    }
+
     /// Bound of the backlog: the sealed changesets of all shards that some replica has not applied.
     pub fn backlog_bytes_max(&self) -> usize {
         let limit_bytes = Some(self.limit_bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX);
@@ -112,6 +125,12 @@ impl Shard {
     /// As [`Self::last_change`], but also `None` if the slot has not changed since its log began.
     pub fn last_logged_change(&self, slot: LocalSlot) -> Option<u64> {
         self.log()?.last_logged_change(slot)
+    }
+
+    /// Number of the last changeset that has changed or removed an existing key of a slot. A replica without it has an old
+    /// value. `None` if there was none.
+    pub fn last_invalidation(&self, slot: LocalSlot) -> Option<u64> {
+        self.log()?.last_invalidation(slot)
     }
 
     /// The sealed changesets from `number` on. `None` if some were dropped: the replica must copy its slots again.

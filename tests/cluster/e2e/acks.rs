@@ -75,24 +75,41 @@ fn start_pair(flags: &[&str]) -> (Cluster, usize, Client, String) {
 }
 
 #[test]
-fn a_conditional_write_waits_for_a_suspended_replica() {
+fn an_overwrite_waits_for_a_suspended_replica() {
     let (cluster, replica, mut client, key) = start_pair(&[]);
     cluster.signal(replica, "STOP");
     client.limit_reading(REPLY_LIMIT);
-    client.send(&["SET", &key, "w"]);
-    assert!(is_ok(client.try_receive().ok()), "an unconditional SET does not wait");
+    client.send(&["SET", &format!("{{{key}}}new"), "w"]);
+    assert!(is_ok(client.try_receive().ok()), "the SET of a new key does not wait");
     client.send(&["WAIT", "1", "50"]);
     assert_eq!(client.try_receive().expect("the timeout expires").integer(), 0);
-    client.send(&["SET", &key, "x", "XX"]);
+    client.send(&["SET", &key, "x"]);
     client.send(&["GET", &key]);
     client.limit_reading(SOON);
-    assert!(client.try_receive().is_err(), "a conditional write waits, and so does the reply behind it");
+    assert!(client.try_receive().is_err(), "an overwrite waits, and so does the reply behind it");
     cluster.signal(replica, "CONT");
     client.limit_reading(REPLY_LIMIT);
     assert!(is_ok(client.try_receive().ok()), "{}", cluster.output());
     assert_eq!(client.receive().text(), "x");
     client.send(&["WAIT", "1", "0"]);
     assert_eq!(client.receive().integer(), 1);
+}
+
+/// The simulated network refuses no connections. Without that sign, the reply would take half of the node timeout.
+#[test]
+fn a_replica_whose_port_is_closed_stops_counting_at_once() {
+    let mut cluster = Cluster::start(3, &["--cluster-replicas", "2", "--cluster-node-timeout", "60000"]);
+    cluster.wait_ok();
+    let leader = cluster.info(0, "cluster_leader");
+    let follower = usize::from(cluster.connect(0).cmd(&["CLUSTER", "MYID"]).text() == leader);
+    let mut client = cluster.connect(2);
+    let is_local = |key: &String| is_ok(Some(client.cmd(&["SET", key, "0"])));
+    let key = (0..100).map(|number| format!("key:{number}")).find(is_local).expect("a key of this node");
+    assert_eq!(client.cmd(&["WAIT", "2", "0"]).integer(), 2);
+    cluster.kill(follower);
+    client.limit_reading(REPLY_LIMIT);
+    client.send(&["DEL", &key]);
+    assert_eq!(client.try_receive().expect("the replica has left the in-sync set").integer(), 1);
 }
 
 #[test]

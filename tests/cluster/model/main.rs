@@ -10,6 +10,7 @@
 
 mod absences;
 mod bootstrap;
+mod late_writes;
 mod leases;
 mod replica_reads;
 mod replicas;
@@ -21,6 +22,7 @@ use std::time::Instant;
 use absences::Absences;
 use bootstrap::ColdStart;
 use larder_config::choices::WriteAcks;
+use late_writes::LateWrites;
 use leases::Leases;
 use replica_reads::ReplicaReads;
 use replicas::Replicas;
@@ -312,4 +314,17 @@ fn each_bootstrap_rule_is_necessary() {
     without(Rule::LastingMajority, NO_DISKS, 3, 1, 1, false);
     without(Rule::AskTheDisk, DISKS, 3, 1, 1, false);
     without(Rule::Doubt, ONE_WITHOUT_DISK, 1, 1, 1, true);
+}
+
+#[test]
+fn late_writes_are_safe_with_all_rules() {
+    holds_within("late writes", LateWrites { without: None }, None);
+}
+
+#[test]
+fn each_rule_for_late_writes_is_necessary() {
+    use late_writes::Rule;
+    for rule in [Rule::Refusal, Rule::Delivery, Rule::History, Rule::MissIfForgotten, Rule::InheritedDoubt] {
+        breaks(&format!("{rule:?}"), LateWrites { without: Some(rule) });
+    }
 }

@@ -17,7 +17,7 @@ use larder_resp::error::Error;
 #[derive(Clone, Copy, Debug)]
 pub struct Hold {
     pub target: PartTarget,
-    /// Unix time at which its wait began.
+    /// Monotonic time at which its wait began.
     pub since_ms: u64,
 }
 
@@ -73,6 +73,8 @@ impl Hold {
                     "is down"
                 } else if member.id != view.node_id {
                     "is unreachable or has no lease"
+                } else if self.target.slot().is_some_and(|slot| hub.replication.is_unresponsive(slot)) {
+                    "cannot reach its replica"
                 } else if hub.cluster.router.has_lasting_lease(hub.clock.boot_ns()) {
                     "has paused it"
                 } else {
@@ -98,9 +100,9 @@ pub(crate) fn hold_request(
 ) -> Result<(), Error> {
     if session.retrying_since_ms == 0 {
         increment(&hub.cluster.counters.commands_paused);
-        session.retrying_since_ms = worker.now_ms.max(1);
     }
-    Hold { target, since_ms: session.retrying_since_ms }.check(hub, worker.now_ms)
+    session.note_retry(worker.mono_ms());
+    Hold { target, since_ms: session.retrying_since_ms }.check(hub, worker.mono_ms())
 }
 
 /// As [`hold_request`], for a request that waits until this node serves.

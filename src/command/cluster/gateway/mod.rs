@@ -1,17 +1,10 @@
-//! Gateway: serves keys of all nodes to clients that know no cluster protocol. This module decides and plans;
-//! the crate `gateway` owns the sockets.
+//! The gateway's place in the dispatch of a command. The crate `gateway` has all that happens to a request which does not
+//! run here at once.
 //!
 //! - `admit` runs a command here if this node serves all its keys, at no extra cost.
 //! - `hold` decides how long a command waits if no node can execute it.
-//! - `plan` splits other commands by slot or node.
-//! - `transaction` splits transactions by slot.
-//! - `coverage` repeats commands on all keys until they have covered each slot.
-//! - `merge` combines the replies.
-//! - `blocking` rewrites blocking commands for another node.
-//! - `caching` records the keys that clients cache.
-//! - `scripts` keeps the scripts of forwarded requests for later EVALSHA calls.
+//! - `parts` has the destinations and the arguments of a request's parts.
 //! - `messages` applies the gateway's control information at the other end of a link.
-//! - `transfer` renames, copies and moves keys to other slots.
 //!
 //! Split commands are not atomic across nodes. Commands without a merge rule need keys of a single slot.
 //!
@@ -24,46 +17,32 @@
 //! A blocking command first waits until all forwarded commands have replied. If its keys are elsewhere, it
 //! uses a connection of its own.
 
-mod blocking;
-mod caching;
-mod coverage;
 mod hold;
-mod merge;
 mod messages;
-mod plan;
-mod scripts;
-mod transaction;
-mod transfer;
+mod parts;
 
-pub use crate::cluster::gateway::blocking::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
-pub use crate::cluster::gateway::caching::record_reads;
-pub use crate::cluster::gateway::coverage::Coverage;
 pub use crate::cluster::gateway::hold::Hold;
 pub(crate) use crate::cluster::gateway::hold::hold_for_this_node;
-pub use crate::cluster::gateway::merge::{MergeRule, read_bulk, read_integer};
 pub use crate::cluster::gateway::messages::handle_message;
-pub use crate::cluster::gateway::scripts::remember_scripts;
-pub use crate::cluster::gateway::transaction::{SplitTransaction, has_part_run};
-pub use crate::cluster::gateway::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
-pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
+pub use crate::cluster::gateway::parts::{PartTarget, SplitArgs};
 
-use crate::cluster::gateway::transfer::names_other_database;
 use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
-use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge};
+use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, TransferRule};
 use crate::data::keyspace::{existing_database, parse_database_number};
 use crate::dispatch::route::{AdmitError, DataScope, admit_without_data, data_scope, needs_one_node};
 use larder_base::num::parse_i64;
 use larder_base::slot::{Slot, slot_in};
 use larder_cluster::routing::SlotLocation;
 use larder_config::Config;
+use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
 /// Returns whether a command may write or publish. Scripts count, because their specs do not say whether they write.
-fn may_have_effects(command: &Command) -> bool {
+pub fn may_have_effects(command: &Command) -> bool {
     let spec = command.spec;
     !spec.has(READONLY) && (spec.has_keys() || spec.flags & (WRITE | MAY_REPLICATE) != 0)
 }
@@ -89,7 +68,7 @@ pub(crate) fn admit(
     let rule = command.spec.multi;
     if let Some(transaction) = &session.transaction {
         if rule == MultiRule::Queue {
-            transaction::check_keys(worker, session, command, args)?;
+            check_keys(worker, session, command, args)?;
             return admit_queued(session.db, command, args);
         }
         if transaction.aborted || rule != MultiRule::Exec {
@@ -140,6 +119,33 @@ pub(crate) fn admit(
         }
         _ => admit_here(worker, session, slot),
     }
+}
+
+/// Rejects a command after MULTI if it needs keys of several slots together, before any part can run.
+fn check_keys(
+    worker: &mut WorkerLocal,
+    session: &Session,
+    command: &'static Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    if data_scope(worker, session, command, args).is_ok() {
+        return Ok(());
+    }
+    match command.spec.gateway {
+        GatewayRule::EachSlot(merge) => SplitArgs::of(command, merge, args).map(drop),
+        _ => Err(Error::GatewayCrossSlot),
+    }
+}
+
+/// Returns whether a request names a database other than `db`, or an invalid one.
+fn names_other_database(rule: TransferRule, args: Args<'_>, db: usize) -> bool {
+    let is_other = |text: &[u8]| parse_i64(text) != Some(db as i64);
+    if rule == TransferRule::Move {
+        return is_other(&args[2]);
+    }
+    let options = args.from_index(3);
+    let mut pairs = options.iter().zip(options.iter().skip(1));
+    pairs.any(|(name, value)| name.eq_ignore_ascii_case(b"db") && is_other(value))
 }
 
 /// Returns whether a request without a slot needs the replies of other nodes.
@@ -238,13 +244,23 @@ fn admit_here(
             worker.state.touched_data = true;
             return Ok(Some(slot));
         }
-    } else {
-        match cluster.router.locate(worker.state.routing.current(&cluster.router), slot) {
-            SlotLocation::Remote(_) => return Err(AdmitError::Remote(Some(slot))),
-            SlotLocation::Unplaced => cluster.request_placement(slot),
-            SlotLocation::Unassigned | SlotLocation::Paused | SlotLocation::Local => {}
-        }
+    } else if let SlotLocation::Remote(_) =
+        cluster.router.locate(worker.state.routing.current(&cluster.router), slot)
+    {
+        return Err(AdmitError::Remote(Some(slot)));
     }
-    hold::hold_request(&worker.hub, &worker.state, session, PartTarget::Slot(slot))?;
-    Err(AdmitError::Retry)
+    Err(hold_for_slot(worker, session, slot))
+}
+
+/// Leaves a request that no node can execute now to the pipeline, which holds it.
+#[cold]
+pub(crate) fn hold_for_slot(worker: &WorkerLocal, session: &mut Session, slot: Slot) -> AdmitError {
+    // Only this session can check the keys that it watches here. In the pipeline, its EXEC would fail as after a change.
+    if session.watched.is_empty() {
+        increment(&worker.hub.cluster.counters.commands_paused);
+        return AdmitError::Remote(Some(slot));
+    }
+    worker.hub.cluster.request_placement(slot);
+    let held = hold::hold_request(&worker.hub, &worker.state, session, PartTarget::Slot(slot));
+    held.map_or_else(AdmitError::Rejected, |()| AdmitError::Retry)
 }

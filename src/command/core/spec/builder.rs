@@ -12,6 +12,7 @@ use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::reply_schema::Schema;
+use larder_store::write_order::WriteKind;
 
 /// Builder of a [`Spec`]; see [`finish`](Self::finish).
 #[derive(Clone, Copy)]
@@ -57,6 +58,7 @@ impl SpecBuilder {
                 gateway: GatewayRule::ThisNode,
                 acks: AckRule::Held,
                 is_idempotent: |_| false,
+                kind: WriteKind::Other,
                 blocking: None,
                 script: None,
                 secret_args: None,
@@ -204,6 +206,19 @@ impl SpecBuilder {
     pub(crate) const fn acks(mut self, rule: AckRule) -> Self {
         self.spec.acks = rule;
         self
+    }
+
+    /// Marks a command that stores whole strings. Its handler must leave [overtaken](crate::core::context::Cx::is_overtaken)
+    /// keys alone.
+    pub(crate) const fn overwrites(mut self) -> Self {
+        self.spec.kind = WriteKind::Overwrite;
+        self
+    }
+
+    /// As [`Self::overwrites`], for a command that only deletes its keys.
+    pub(crate) const fn deletes(mut self) -> Self {
+        self.spec.kind = WriteKind::Deletion;
+        self.idempotent()
     }
 
     /// Marks all requests of a write as [idempotent](Spec::is_idempotent).

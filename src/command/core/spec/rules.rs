@@ -111,12 +111,11 @@ pub enum NodeMerge {
 
 /// Whether the reply of a write waits until all in-sync replicas have the write, with `cluster-write-acks auto`.
 ///
-/// It does unless the write only stores a value. A failover that undoes such a write is like a write that came too late.
-/// One that undoes any other write brings back an invalidated value, grants a lock twice, or leaves a collection
-/// without some of its elements.
+/// It does unless the write only creates a string, whose loss is a miss. A failover that undoes any other write brings back
+/// an old value, grants a lock twice, or leaves a collection without some of its elements.
 #[derive(Clone, Copy, Debug)]
 pub enum AckRule {
-    /// The reply waits only while a replica lags.
+    /// The reply waits only while a replica lags, or may have an old value of the key.
     Async,
     /// The reply waits if the command has written. This is the default.
     Held,

@@ -35,7 +35,7 @@ pub(crate) mod group;
 pub(crate) mod info;
 pub(crate) mod pending;
 pub(crate) mod range;
-pub(crate) mod read;
+pub mod read;
 pub(crate) mod remove;
 
 type BoxedStream = Box<Stream>;

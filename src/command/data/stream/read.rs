@@ -79,7 +79,7 @@ const BY_STREAM: Schema = Schema::OneOf(&[
 ]);
 
 /// Positions of the parts of an XREAD or XREADGROUP request.
-pub(crate) struct XreadLayout {
+pub struct XreadLayout {
     /// Index of the timeout, if the request may block.
     pub block_at: Option<usize>,
     /// Index of the first key.
@@ -91,7 +91,7 @@ pub(crate) struct XreadLayout {
 /// Finds the parts of a request, or `None` if it is malformed.
 ///
 /// The options are parsed as by the command itself, because STREAMS can also be the name of a group.
-pub(crate) fn layout(args: Args<'_>) -> Option<XreadLayout> {
+pub fn layout(args: Args<'_>) -> Option<XreadLayout> {
     let mut at = 1;
     let mut block_at = None;
     loop {

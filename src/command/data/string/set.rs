@@ -36,6 +36,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             .flags(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
             .notes("With GET or a comparison, the command reads the current value before it overwrites it.")])
         .key_finder(set_keys)
+        .overwrites()
         .acks(AckRule::HeldIf(has_condition_or_get))
         .idempotent_if(|args| !has_condition_or_get(args))
         .group(CommandGroup::String)
@@ -79,6 +80,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(OW | INSERT)])
+        .overwrites()
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -91,6 +93,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | DENYOOM)
         .keys(&[KEY.flags(OW | UPDATE)])
+        .overwrites()
         .acks(AckRule::Async)
         .idempotent()
         .group(CommandGroup::String)
@@ -105,6 +108,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | DENYOOM)
         .keys(&[KEY.flags(OW | UPDATE)])
+        .overwrites()
         .acks(AckRule::Async)
         .idempotent()
         .group(CommandGroup::String)
@@ -166,7 +170,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let expires_at_ms = parse_expires_at_ms(ExpiryUnit::Seconds, &args[4], cx.now_ms, "set")?;
         return set_until(cx, &args[1], &args[2], expires_at_ms);
     }
-    if args.len() > 3 || cx.data.rules.is_some() {
+    if args.len() > 3 || cx.data.rules.is_some() || !cx.worker.overtaken_keys.is_empty() {
         return set_with_options(cx, args);
     }
     let key = cx.data.key(&args[1]);
@@ -181,6 +185,18 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = SetOptions::parse(args.from_index(3))?;
     let expiry = options.expiry(cx.now_ms, "set")?;
     let key = cx.data.key(&args[1]);
+    if cx.is_overtaken(&key)
+        && !options.get
+        && matches!(options.condition, SetCondition::Always | SetCondition::IfAbsent)
+    {
+        // NX would have found the key, and the later write has revoked any fill lease.
+        if options.is_unconditional() && options.token.is_none() {
+            cx.reply.ok()
+        } else {
+            cx.reply.null()
+        }
+        return Ok(());
+    }
     let fill = match options.token {
         None => Fill::without_token(cx, &key, options.is_unconditional()),
         // The reply would not say whether the fill was refused.
@@ -277,7 +293,7 @@ fn setnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     Fill::without_token(cx, &key, false);
     let found = cx.data.find_for_update(&key);
-    let is_absent = found.is_none() || refresh::hides(cx, &key);
+    let is_absent = !cx.is_overtaken(&key) && (found.is_none() || refresh::hides(cx, &key));
     if is_absent {
         store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)?;
     }
@@ -319,6 +335,9 @@ pub(super) fn set_key(
     expiry: ExpiryUpdate,
     options: &SetOptions<'_>,
 ) -> Result<(), Error> {
+    if cx.is_overtaken(key) && options.is_unconditional() {
+        return Ok(());
+    }
     let fill = Fill::without_token(cx, key, options.is_unconditional());
     let found = cx.data.find_for_update(key);
     store_by_rule(cx, key, found, value, expiry, options, fill)

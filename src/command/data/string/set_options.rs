@@ -26,7 +26,8 @@ pub(super) fn set_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -
 
 /// Whether SET has a condition or returns the old value, as a lock or a swap needs.
 pub(super) fn has_condition_or_get(args: Args<'_>) -> bool {
-    args.len() > 3 && SetOptions::parse(args.from_index(3)).is_ok_and(|options| !options.is_unconditional())
+    let is_usual = args.len() <= 3 || args.len() == 5 && args[3].eq_ignore_ascii_case(b"ex");
+    !is_usual && SetOptions::parse(args.from_index(3)).is_ok_and(|options| !options.is_unconditional())
 }
 
 /// Parses the number of an expiration option and returns it as a Unix timestamp in ms.

@@ -417,5 +417,6 @@ impl InSyncSets {
             replication.set_replicas(slot, &nodes);
         }
         streams.set_awaited(awaited);
+        streams.publish_unresponsive();
     }
 }

@@ -135,6 +135,7 @@ impl Applier {
         let shards = keyspace.shard_map().shards_of(slots.iter());
         wait_for_training(keyspace).await;
         wait_for_shards(keyspace, shards).await;
+        keyspace.record_replicated(slots.iter(), self.hub.clock.mono_ms());
         let is_split = batch.chunks.len() > 1;
         let mut in_steps = None;
         for chunk in batch.chunks {

@@ -23,6 +23,15 @@ pub const MESSAGE_BYTES: usize = 256 * 1024;
 /// Time without messages after which an empty one is sent, so that each side notices if the other is gone.
 pub(crate) const KEEPALIVE_MS: u64 = 2_000;
 
+/// What the attempts to open a stream have found out about its replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    Connected,
+    Disconnected,
+    /// Its port refuses connections.
+    Gone,
+}
+
 /// A stream, and the state that continues from one stream to the next.
 #[derive(Debug)]
 pub struct Stream {
@@ -31,6 +40,9 @@ pub struct Stream {
     /// Number of the present stream; 0 before the first.
     pub number: u64,
     pub is_open: bool,
+    pub(crate) reach: Reach,
+    /// It has made no progress for so long that it may be suspended.
+    pub(crate) is_silent: bool,
     /// Number of the stream that is being opened; 0 if its request is outdated.
     pub opening: u64,
     /// Slots with a complete copy at the replica.
@@ -98,6 +110,8 @@ impl Stream {
             incarnation,
             number: 0,
             is_open: false,
+            reach: Reach::Connected,
+            is_silent: false,
             opening: 0,
             slots: SlotSet::default(),
             counted: SlotSet::default(),
@@ -155,6 +169,7 @@ impl Stream {
         }
         self.number = number;
         self.is_open = true;
+        self.reach = Reach::Connected;
         self.credit = credit;
         self.next_sequence = 0;
     }

@@ -117,7 +117,7 @@ impl ReplicaStreams {
         unsealed
     }
 
-    /// Makes unconditional SETs wait while a replica that counts lags, or has lost its copy.
+    /// Makes SETs of new keys wait while a replica that counts lags, or has lost its copy.
     fn update_lagging(&self, state: &mut StreamsState) {
         let now_ns = self.hub.clock.mono_ns();
         state.history.record(&state.sealed, now_ns);

@@ -58,6 +58,7 @@ impl ReplicaStreams {
             }
         });
         self.end_unused_logs(&mut self.state.lock());
+        self.publish_unresponsive();
         true
     }
 

@@ -21,7 +21,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 pub use self::logs::UnsealedShards;
 use crate::replication::lag::SealHistory;
-use crate::replication::stream::Stream;
+use crate::replication::stream::{Reach, Stream};
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -30,6 +30,8 @@ use larder_store::shard_set::ShardSet;
 
 /// A replica that makes progress may lag by this many times the time that one without progress has.
 const LAG_PER_STALL: u64 = 4;
+/// A replica without progress counts as silent after this part of the time until it is stalled.
+const SILENCES_PER_STALL: u64 = 4;
 /// Time between two steps from which this node counts as suspended. Unless the streams rest, it seals several
 /// times in it.
 const SUSPENDED_MS: u64 = 100;
@@ -202,6 +204,18 @@ impl ReplicaStreams {
         self.progress.notified()
     }
 
+    /// Waits until no changes are on their way to a replica for which replies wait.
+    pub(crate) async fn wait_for_responses(&self) {
+        loop {
+            let progress = self.progress();
+            let is_awaited = |stream: &Stream| stream.has_changes_in_flight() && !stream.counted.is_empty();
+            if !self.state.lock().streams.values().any(|(stream, _)| is_awaited(stream)) {
+                return;
+            }
+            progress.await;
+        }
+    }
+
     /// The processes to which this node has streams.
     pub fn replicas(&self) -> Vec<NodeProcess> {
         self.state
@@ -273,10 +287,31 @@ impl ReplicaStreams {
             if !*self.is_active.borrow() || stream.is_open && !stream.is_behind(sealed) {
                 stream.progress_ns = now_ns;
             }
+            let idle_ns = now_ns.saturating_sub(stream.progress_ns);
+            stream.is_silent = idle_ns > limit_ns / SILENCES_PER_STALL;
             stream.lag_ns(sealed, now_ns) > LAG_PER_STALL * limit_ns
-                || now_ns.saturating_sub(stream.progress_ns) > limit_ns
+                || idle_ns > limit_ns
+                || stream.reach == Reach::Gone
         });
         is_stalled.unwrap_or(true)
+    }
+
+    /// Records why the stream to a replica has not opened.
+    pub(crate) fn set_reach(&self, to: NodeProcess, reach: Reach) {
+        self.with_stream(to, |(stream, ..)| stream.reach = stream.reach.max(reach));
+        self.publish_unresponsive();
+    }
+
+    /// Makes writes wait before they run, in the slots whose replies would wait for a replica that does not respond.
+    pub(crate) fn publish_unresponsive(&self) {
+        let state = self.state.lock();
+        let mut slots = SlotSet::default();
+        for (stream, _) in state.streams.values() {
+            if stream.is_silent || stream.reach != Reach::Connected {
+                slots = slots.union(&stream.counted);
+            }
+        }
+        self.hub.replication.set_unresponsive(&slots);
     }
 
     /// Age of the oldest change that a replica has not applied.

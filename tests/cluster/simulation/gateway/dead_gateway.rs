@@ -1,6 +1,7 @@
 //! A node that was declared dead does nothing more for its old clients.
 
-use super::{CLOSED, DELIVERY_MS, Scenario};
+use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
+use crate::case_of;
 use crate::host::NODE_TIMEOUT_MS;
 
 pub fn a_gateway_that_wakes_up_executes_no_old_input(seed: u64) {
@@ -60,4 +61,50 @@ pub fn a_gateway_that_only_lacks_its_lease_keeps_its_clients(seed: u64) {
     scenario.world.pass(NODE_TIMEOUT_MS + 2 * DELIVERY_MS);
     assert!(!scenario.world.hosts[scenario.survivors[0]].is_leased());
     scenario.check(&mut client, &format!("INCR {key}"), &["2"]);
+}
+
+/// The workers give up, as they do behind a load balancer. The shorter freeze causes no failover.
+pub fn elements_that_a_suspended_gateway_has_not_taken_return(seed: u64) {
+    const LIST: &str = r#"["a", "b", "c"]"#;
+    const ZSET: &str = r#"["a", "1.5", "b", "2"]"#;
+    let mut scenario = Scenario::new(seed);
+    let tag = scenario.tag_of(scenario.survivors[0]);
+    let pops = [
+        "BLPOP @ 0",
+        "BRPOP @ 0",
+        "BLMPOP 0 1 @ LEFT COUNT 2",
+        "BLMPOP 0 1 @ RIGHT",
+        "BLMOVE @ @moved LEFT RIGHT 0",
+        "BRPOPLPUSH @ @moved 0",
+        "BZPOPMIN @ 0",
+        "HELLO 3\nBZMPOP 0 1 @ MAX COUNT 2",
+    ];
+    let mut workers = Vec::new();
+    let mut pushes = Vec::new();
+    for (number, pop) in pops.into_iter().enumerate() {
+        let key = format!("{tag}{number}");
+        let mut worker = scenario.connect(scenario.victim);
+        worker.send(&pop.replace('@', &key));
+        workers.push(worker);
+        pushes.push(if pop.contains("BZ") {
+            format!("ZADD {key} 1.5 a 2 b")
+        } else {
+            format!("RPUSH {key} a b c")
+        });
+    }
+    let owner = scenario.world.hosts[scenario.survivors[0]].node().expect("the process runs");
+    scenario.world.wait(NODE_TIMEOUT_MS, "all wait", |_| owner.hub().clients.blocked_count() == 8);
+    scenario.world.freeze(scenario.victim, case_of(seed / 2, &[FREEZE_MS, NODE_TIMEOUT_MS / 4]));
+    let mut producer = scenario.connect(scenario.survivors[0]);
+    producer.send(&pushes.join("\n"));
+    drop(workers);
+    scenario.world.pass(FREEZE_MS - NODE_TIMEOUT_MS);
+    for (number, pop) in pops.into_iter().enumerate() {
+        let key = format!("{tag}{number}");
+        if pop.contains("BZ") {
+            scenario.check_at_survivor(&format!("ZRANGE {key} 0 -1 WITHSCORES"), &[ZSET]);
+        } else {
+            scenario.check_at_survivor(&format!("LRANGE {key} 0 -1\nEXISTS {key}moved"), &[LIST, "0"]);
+        }
+    }
 }

@@ -75,8 +75,11 @@ pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
             (&format!("SET @z 1\nINCR {other_tag}\nDEL @z"), &[CLOSED]),
         ],
     );
+    scenario.wait_for_failover();
     scenario.wait_for_return();
-    scenario.check_at_survivor(&format!("EXISTS {tag}n {tag}lock {tag}later {tag}x {tag}y {tag}z"), &["0"]);
+    // Only the transaction is an invalidation that depends on no dropped write.
+    let lines = format!("EXISTS {tag}n {tag}lock {tag}later {tag}y {tag}z\nGET {tag}x");
+    scenario.check_at_survivor(&lines, &["0", r#""1""#]);
 }
 
 pub fn no_write_is_repeated_if_all_wait_for_replicas(seed: u64) {

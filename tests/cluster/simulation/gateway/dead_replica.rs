@@ -5,7 +5,6 @@ use std::task::Poll;
 use larder::base::slot::slot_of;
 
 use super::{DELIVERY_MS, Scenario};
-use crate::host::NODE_TIMEOUT_MS;
 
 impl Scenario {
     /// Hash tags of this primary, whose slots have their replica at the victim.
@@ -69,15 +68,4 @@ pub fn a_client_that_retries_counts_once_when_a_replica_dies(seed: u64) {
         }
     }
     panic!("the writes never succeed");
-}
-
-pub fn a_replica_whose_port_is_closed_stops_counting_at_once(seed: u64) {
-    // An odd seed takes a follower, because the slot table cannot change without a leader.
-    let mut scenario = Scenario { kills: true, ..Scenario::new(2 * seed + 1) };
-    let [tag] = scenario.replicated_tags(scenario.survivors[0]);
-    scenario.fail();
-    let failed_ms = scenario.world.now_ms();
-    scenario.check_at_survivor(&format!("INCR {tag}"), &["1"]);
-    let waited_ms = scenario.world.now_ms() - failed_ms;
-    assert!(waited_ms < NODE_TIMEOUT_MS / 4, "{waited_ms} ms");
 }

@@ -61,7 +61,8 @@ impl CacheClient {
             };
             self.sent += u64::from(choice != 0);
             connection.send(&line);
-            self.request = Some(InFlight { writes: choice != 0, deadline_ms: world.now_ms() + self.timeout_ms });
+            self.request =
+                Some(InFlight { writes: choice != 0, deadline_ms: world.now_ms() + self.timeout_ms });
             return;
         };
         match connection.poll_reply() {

@@ -1,5 +1,7 @@
 //! A write that has waited never overtakes a later one, and an invalidation is not lost with its client.
 
+use larder::base::limits::GATEWAY_ABANDONED_BYTES;
+
 use super::{DELIVERY_MS, Scenario};
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{SETTLE_MS, case_of};
@@ -138,4 +140,21 @@ pub fn a_write_in_a_socket_does_not_undo_a_later_one(seed: u64) {
     scenario.world.hosts[gateway].is_busy = false;
     scenario.world.pass(STALL_MS);
     scenario.check_tagged(&tag, "HGET @hash field\nMGET @a @b @old", &[r#""2""#, r#"["2", "2", nil]"#]);
+}
+
+pub fn too_many_abandoned_invalidations_cause_misses_and_no_old_values(seed: u64) {
+    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let [tag, filler] = scenario.tags_of(scenario.victim);
+    scenario.check_tagged(&tag, "MSETNX @deleted 1 @neighbour 1", &["1"]);
+    scenario.fail();
+    let long = format!("DEL @{}", "k".repeat(60_000));
+    let mut flood = vec![long.as_str(); GATEWAY_ABANDONED_BYTES / long.len()];
+    let short = ["DEL @"; 200].join("\n");
+    flood.push(&short);
+    scenario.abandon(scenario.survivors[0], &filler, &flood);
+    scenario.world.pass(DELIVERY_MS);
+    scenario.abandon(scenario.survivors[0], &tag, &["DEL @deleted"]);
+    scenario.wait_for_failover();
+    scenario.wait_for_return();
+    scenario.check_tagged(&tag, "MGET @deleted @neighbour", &["[nil, nil]"]);
 }

@@ -1,11 +1,15 @@
 //! Blocking commands (such as BLPOP) on another node: the command, its dedicated upstream, and CLIENT UNBLOCK.
 //!
 //! A dedicated upstream delays no other request and is kept for the client's next blocking command. When the
-//! client disconnects, the upstream is closed and the other node removes it from its queues. An element can be
-//! lost only if it is popped before that node notices. CLIENT UNBLOCK is forwarded, and the other node's answer
+//! client disconnects, the upstream is closed and the other node removes it from its queues. An element that
+//! is popped before that node notices [returns](reservation).
+//!
+//! CLIENT UNBLOCK is forwarded, and the other node's answer
 //! is the client's reply. So an element that was just popped is not lost.
 //!
 //! Bound: one such upstream for each gateway client.
+
+pub(crate) mod reservation;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,14 +19,13 @@ use crate::call::{ReplyNotifier, UpstreamCall};
 use crate::context::GatewayContext;
 use crate::link::Caller;
 use crate::pending::{PartState, PendingRequest};
+use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unblock_request};
 use crate::pool::UpstreamPool;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::slot::Slot;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
-use larder_command::cluster::gateway::{
-    CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unblock_request,
-};
+use larder_command::core::link::LinkMessage;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
@@ -58,6 +61,18 @@ impl DedicatedUpstream {
     /// Names the user of the next command, which may take a fill lease.
     pub(crate) fn set_user(&self, caller: &Rc<Caller>) {
         self.upstream.set_user(caller);
+    }
+
+    /// Asks for the elements that the other node has reserved for a finished request. Returns false if there are none.
+    pub(crate) fn take_reserved(&self, request: &mut PendingRequest, notifier: &Rc<ReplyNotifier>) -> bool {
+        let [part] = &mut request.parts[..] else { return false };
+        if part.reply() != Some(reservation::RESERVED) {
+            return false;
+        }
+        let mut message = Vec::new();
+        LinkMessage::Take.encode_into(&mut message);
+        part.state = PartState::Sent(self.upstream.send(notifier, &message.into(), 1));
+        true
     }
 
     /// Ends the wait, so that the upstream's idle timeout applies again.

@@ -6,23 +6,23 @@
 //!
 //! The times in a value are those of the source's clock. The destination converts them by [`ClockReadings`].
 
-use crate::cluster::gateway::merge::read_bulk;
-use crate::core::link::{ClockReadings, LinkMessage};
-use crate::core::options::Options;
-use crate::core::spec::rules::TransferRule;
-use crate::data::keyspace::parse_database_number;
+use super::merge::read_bulk;
 use larder_base::num::{parse_i64, parse_u64};
 use larder_base::slot::{Slot, slot_in};
+use larder_command::core::link::{ClockReadings, LinkMessage};
+use larder_command::core::options::Options;
+use larder_command::core::spec::rules::TransferRule;
+use larder_command::data::keyspace::parse_database_number;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::reply_framing::split_elements;
 
 /// Asks a node for the time of its clock.
-pub const TIME_REQUEST: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
+pub(crate) const TIME_REQUEST: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
 
 /// The value of a source key.
 #[derive(Debug, PartialEq, Eq)]
-pub struct SourceValue<'a> {
+pub(crate) struct SourceValue<'a> {
     /// DUMP payload.
     payload: &'a [u8],
     /// Unix time in ms; 0 without expiration.
@@ -31,7 +31,7 @@ pub struct SourceValue<'a> {
 
 impl<'a> SourceValue<'a> {
     /// Reads the replies to [`KeyTransfer::read_requests`]. `None` if the key does not exist.
-    pub fn parse(payload: &'a [u8], expires_at: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(payload: &'a [u8], expires_at: &[u8]) -> Option<Self> {
         let expires_at_ms = parse_i64(expires_at.strip_prefix(b":")?.strip_suffix(b"\r\n")?)?;
         // -1 means no expiration, and -2 that the key has expired since.
         if expires_at_ms == -2 {
@@ -41,14 +41,14 @@ impl<'a> SourceValue<'a> {
     }
 
     /// Size of the payload.
-    pub fn payload_bytes(&self) -> usize {
+    pub(crate) fn payload_bytes(&self) -> usize {
         self.payload.len()
     }
 }
 
 /// RENAME, RENAMENX, COPY or MOVE with keys in different slots.
 #[derive(Debug)]
-pub struct KeyTransfer {
+pub(crate) struct KeyTransfer {
     rule: TransferRule,
     source: Box<[u8]>,
     source_slot: Slot,
@@ -63,7 +63,7 @@ impl KeyTransfer {
     ///
     /// # Errors
     /// An option or database is invalid, or source and destination are the same.
-    pub fn new(
+    pub(crate) fn new(
         rule: TransferRule,
         args: Args<'_>,
         source_db: usize,
@@ -98,31 +98,31 @@ impl KeyTransfer {
         })
     }
 
-    pub fn source_slot(&self) -> Slot {
+    pub(crate) fn source_slot(&self) -> Slot {
         self.source_slot
     }
 
-    pub fn destination_slot(&self) -> Slot {
+    pub(crate) fn destination_slot(&self) -> Slot {
         self.destination_slot
     }
 
     /// Whether the source is removed at the end.
-    pub fn removes_source(&self) -> bool {
+    pub(crate) fn removes_source(&self) -> bool {
         self.rule != TransferRule::Copy
     }
 
     /// Asks for the size of the source.
-    pub fn size_request(&self) -> Vec<u8> {
+    pub(crate) fn size_request(&self) -> Vec<u8> {
         encode_requests(&[&[b"MEMORY", b"USAGE", &self.source]])
     }
 
     /// Watches the source, then reads its value and its expiration.
-    pub fn read_requests(&self) -> [Vec<u8>; 3] {
+    pub(crate) fn read_requests(&self) -> [Vec<u8>; 3] {
         [b"WATCH".as_slice(), b"DUMP", b"PEXPIRETIME"].map(|name| encode_requests(&[&[name, &self.source]]))
     }
 
     /// Two requests that write the destination. `is_repeated` means that an earlier attempt has written it.
-    pub fn write_requests(
+    pub(crate) fn write_requests(
         &self,
         value: &SourceValue<'_>,
         clocks: ClockReadings,
@@ -142,18 +142,18 @@ impl KeyTransfer {
 
     /// A transaction of three requests that fails if the source has changed since it was read. It removes the
     /// source, except for COPY.
-    pub fn confirm_requests(&self) -> Vec<u8> {
+    pub(crate) fn confirm_requests(&self) -> Vec<u8> {
         let name: &[u8] = if self.removes_source() { b"DEL" } else { b"EXISTS" };
         encode_requests(&[&[b"MULTI"], &[name, &self.source], &[b"EXEC"]])
     }
 
     /// The reply after all steps.
-    pub fn success(&self) -> &'static [u8] {
+    pub(crate) fn success(&self) -> &'static [u8] {
         if self.rule == TransferRule::Rename { b"+OK\r\n" } else { b":1\r\n" }
     }
 
     /// The reply if the source does not exist.
-    pub fn missing_source(&self) -> Vec<u8> {
+    pub(crate) fn missing_source(&self) -> Vec<u8> {
         match self.rule {
             TransferRule::Rename | TransferRule::RenameNx => format!("-{}\r\n", Error::NoSuchKey).into(),
             TransferRule::Copy | TransferRule::Move => b":0\r\n".to_vec(),
@@ -161,27 +161,16 @@ impl KeyTransfer {
     }
 
     /// The reply if the destination could not be written. An existing one is not an error.
-    pub fn write_failure(&self, error: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn write_failure(&self, error: Vec<u8>) -> Vec<u8> {
         if error.starts_with(b"-BUSYKEY ") { b":0\r\n".to_vec() } else { error }
     }
 }
 
 /// Returns the Unix ms in a reply to [`TIME_REQUEST`].
-pub fn read_time_ms(reply: &[u8]) -> Option<u64> {
+pub(crate) fn read_time_ms(reply: &[u8]) -> Option<u64> {
     let [seconds, microseconds] = split_elements(reply)?[..] else { return None };
     let number = |element: &[u8]| parse_u64(read_bulk(element)?);
     number(seconds)?.checked_mul(1000)?.checked_add(number(microseconds)? / 1000)
-}
-
-/// Returns whether a request names a database other than `db`, or an invalid one.
-pub(super) fn names_other_database(rule: TransferRule, args: Args<'_>, db: usize) -> bool {
-    let is_other = |text: &[u8]| parse_i64(text) != Some(db as i64);
-    if rule == TransferRule::Move {
-        return is_other(&args[2]);
-    }
-    let options = args.from_index(3);
-    let mut pairs = options.iter().zip(options.iter().skip(1));
-    pairs.any(|(name, value)| name.eq_ignore_ascii_case(b"db") && is_other(value))
 }
 
 fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
@@ -195,7 +184,7 @@ fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::{ClockReadings, KeyTransfer, SourceValue};
-    use crate::core::spec::rules::TransferRule;
+    use larder_command::core::spec::rules::TransferRule;
     use larder_resp::args::OwnedArgs;
     use larder_resp::error::Error;
 

@@ -7,13 +7,17 @@
 //!   is data, whatever its text.
 //! - A [provisional](PROVISIONAL) reply is wrapped in a push message, with which no command and no script replies.
 
+pub mod stamp;
+
 use serde::{Deserialize, Serialize};
 
+use crate::core::link::stamp::{GatewayClock, Stamp};
 use crate::core::replicated_writes::ReplicatedWrites;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_hub::cluster::fencing::Fence;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -59,7 +63,7 @@ impl ClockReadings {
     }
 }
 
-/// Control information from the gateway. The reply is OK.
+/// Control information from the gateway. The reply is OK, except for `Take`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkMessage<'a> {
     /// Many clients share the link, so no request may block it.
@@ -84,6 +88,12 @@ pub enum LinkMessage<'a> {
     Clocks(Option<ClockReadings>),
     /// The reads of this link may use the copies of other nodes' slots.
     ReadCopies,
+    /// The first message: names the gateway's node, and has the time of its monotonic clock.
+    Open { node: NodeId, now_ms: u64 },
+    /// Holds for the next writes.
+    Stamp(Stamp),
+    /// Asks for the reply of the link's [`Reservation`].
+    Take,
 }
 
 impl<'a> LinkMessage<'a> {
@@ -115,6 +125,8 @@ pub enum Refusal {
     SlotBusy,
     /// The node lacks the script of an EVALSHA.
     NoScript,
+    /// The write has been on its way for so long that its client may have left, and its slot has had a later write.
+    Late,
 }
 
 impl Refusal {
@@ -129,6 +141,7 @@ impl Refusal {
             Error::SlotNotServed | Error::DatabaseNotPlaced => Self::SlotNotServed,
             Error::SlotBusy => Self::SlotBusy,
             Error::NoScript => Self::NoScript,
+            Error::LateWrite => Self::Late,
             _ => return None,
         })
     }
@@ -140,6 +153,7 @@ impl Refusal {
             Self::ClusterDown => Error::ClusterDown,
             Self::SlotBusy => Error::SlotBusy,
             Self::NoScript => Error::NoScript,
+            Self::Late => Error::LateWrite,
         };
         format!("-{error}\r\n").into_bytes()
     }
@@ -166,6 +180,17 @@ impl Refusal {
     }
 }
 
+/// Elements that a blocked command of a link has popped, and that its gateway has not taken yet.
+#[derive(Debug)]
+pub struct Reservation {
+    pub reply: Vec<u8>,
+    /// The request that puts them back, and its slot.
+    pub undo: Vec<u8>,
+    pub slot: Slot,
+    /// That of this node. After its death, the next owner may still have the elements.
+    pub fence: Fence,
+}
+
 /// State of a link at the node that executes its requests. The gateway has checked their permissions, except for the
 /// commands within scripts.
 ///
@@ -188,6 +213,9 @@ pub struct LinkSession {
     pub client: Option<LinkClient>,
     /// See [`LinkMessage::Clocks`].
     pub clocks: Option<ClockReadings>,
+    /// See [`LinkMessage::Open`].
+    pub gateway_clock: Option<GatewayClock>,
+    pub reservation: Option<Box<Reservation>>,
     /// The writes for which the present WAIT waits.
     pub awaited_writes: Option<Box<ReplicatedWrites>>,
 }

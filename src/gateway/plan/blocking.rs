@@ -6,13 +6,13 @@
 
 use std::fmt::Write;
 
-use super::may_have_effects;
-use crate::cluster::gateway::merge;
-use crate::core::registry::Command;
-use crate::core::spec::rules::TimeoutArg;
-use crate::data::stream::read;
-use crate::dispatch::wait;
+use super::merge;
 use larder_base::num::parse_u64;
+use larder_command::cluster::gateway::may_have_effects;
+use larder_command::core::registry::Command;
+use larder_command::core::spec::rules::TimeoutArg;
+use larder_command::data::stream::read;
+use larder_command::dispatch::wait;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::reply_framing::parse_array_header;
@@ -21,10 +21,10 @@ use larder_resp::reply_framing::parse_array_header;
 const TIMEOUT_MIN_MS: u64 = 1;
 
 /// Asks a node for the ID of this connection.
-pub const CLIENT_ID_REQUEST: &[u8] = b"*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
+pub(crate) const CLIENT_ID_REQUEST: &[u8] = b"*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
 
 /// Encodes CLIENT UNBLOCK for the connection `id`; `why` is TIMEOUT or ERROR.
-pub fn unblock_request(id: u64, why: &str) -> Vec<u8> {
+pub(crate) fn unblock_request(id: u64, why: &str) -> Vec<u8> {
     encode_request(&["CLIENT", "UNBLOCK", &id.to_string(), why])
 }
 
@@ -43,7 +43,7 @@ pub struct RemoteBlockingCommand {
 
 impl RemoteBlockingCommand {
     /// Prepares a command that has just arrived.
-    pub fn new(command: &'static Command, args: Args<'_>, now_ms: u64) -> Self {
+    pub(crate) fn new(command: &'static Command, args: Args<'_>, now_ms: u64) -> Self {
         let timeout = command.spec.blocking.map(|rule| rule.timeout);
         let text = timeout.and_then(|timeout| args.get(timeout.position(args)?));
         // The other node reports an invalid timeout.
@@ -60,26 +60,26 @@ impl RemoteBlockingCommand {
         Self { command, args, deadline_ms }
     }
 
-    pub fn command(&self) -> &'static Command {
+    pub(crate) fn command(&self) -> &'static Command {
         self.command
     }
 
-    pub fn args(&self) -> Args<'_> {
+    pub(crate) fn args(&self) -> Args<'_> {
         self.args.as_args()
     }
 
     /// Returns whether the command may write when it unblocks.
-    pub fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         may_have_effects(self.command)
     }
 
     /// Returns the deadline in Unix ms.
-    pub fn deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
         self.deadline_ms
     }
 
     /// Encodes the request with the time that remains at `now_ms`.
-    pub fn request(&self, now_ms: u64) -> Vec<u8> {
+    pub(crate) fn request(&self, now_ms: u64) -> Vec<u8> {
         let args = self.args.as_args();
         let mut words: Vec<&[u8]> = args.iter().collect();
         let mut left = String::new();
@@ -102,7 +102,7 @@ impl RemoteBlockingCommand {
     }
 
     /// Returns the position of each `$`, with the request that reads the stream's last ID.
-    pub fn last_id_requests(&self) -> Vec<(usize, Vec<u8>)> {
+    pub(crate) fn last_id_requests(&self) -> Vec<(usize, Vec<u8>)> {
         let args = self.args.as_args();
         // XREADGROUP has no `$`.
         if !self.command.spec.blocking.is_some_and(|rule| rule.waits_for == WaitKind::Stream) {
@@ -118,7 +118,7 @@ impl RemoteBlockingCommand {
 
     /// Replaces the `$` at `at` with the last ID from the reply, or with `0-0` for an empty stream. An error
     /// reply leaves `$` unchanged.
-    pub fn resolve_last_id(&mut self, at: usize, reply: &[u8]) {
+    pub(crate) fn resolve_last_id(&mut self, at: usize, reply: &[u8]) {
         let Some(id) = last_id(reply) else { return };
         let words: Vec<&[u8]> = self
             .args
@@ -146,7 +146,7 @@ fn last_id(reply: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::{RemoteBlockingCommand, unblock_request};
-    use crate::families;
+    use larder_command::families;
     use larder_resp::args::OwnedArgs;
 
     fn command_at(line: &str, now_ms: u64) -> RemoteBlockingCommand {

@@ -2,66 +2,54 @@
 //! the replies.
 //!
 //! A plan has at most one part per slot, or two per node.
+//!
+//! - `transaction` splits transactions by slot.
+//! - `coverage` repeats commands on all keys until they have covered each slot.
+//! - `merge` combines the replies.
+//! - `blocking` rewrites blocking commands for another node.
+//! - `caching` records the keys that clients cache.
+//! - `scripts` keeps the scripts of forwarded requests for later EVALSHA calls.
+//! - `transfer` renames, copies and moves keys to other slots.
+
+mod blocking;
+mod caching;
+mod coverage;
+mod merge;
+mod scripts;
+mod transaction;
+mod transfer;
 
 use std::collections::HashMap;
 
-use super::{Coverage, KeyTransfer, MergeRule, SplitTransaction, may_have_effects};
-use crate::core::link::LinkMessage;
-use crate::core::registry::{self, Command};
-use crate::core::session::Session;
-use crate::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
-use crate::data::elements::parse_scan_cursor;
-use crate::data::keyspace::existing_database;
-use crate::data::scan::{OWNED, slot_of_cursor};
-use crate::data::string::multi::MsetexRequest;
-use crate::dispatch::wait;
+pub use self::blocking::RemoteBlockingCommand;
+pub(crate) use self::blocking::{CLIENT_ID_REQUEST, unblock_request};
+pub(crate) use self::caching::record_reads;
+pub(crate) use self::coverage::Coverage;
+pub(crate) use self::merge::{MergeRule, read_bulk, read_integer};
+pub(crate) use self::scripts::remember_scripts;
+pub(crate) use self::transaction::{SplitTransaction, has_part_run};
+pub(crate) use self::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::Member;
+use larder_command::cluster::gateway::{PartTarget, SplitArgs, may_have_effects};
+use larder_command::core::link::LinkMessage;
+use larder_command::core::registry::{self, Command};
+use larder_command::core::session::Session;
+use larder_command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
+use larder_command::data::elements::parse_scan_cursor;
+use larder_command::data::keyspace::existing_database;
+use larder_command::data::scan::{OWNED, slot_of_cursor};
+use larder_command::dispatch::wait;
 use larder_config::Config;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 
-/// Destination of a part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum PartTarget {
-    /// The slot's current owner.
-    Slot(Slot),
-    Node(NodeId),
-}
-
-impl PartTarget {
-    /// Its slot; `None` for a whole node.
-    pub fn slot(self) -> Option<Slot> {
-        match self {
-            Self::Slot(slot) => Some(slot),
-            Self::Node(_) => None,
-        }
-    }
-
-    /// The member that it stands for in a view. That member may be absent.
-    pub fn member(self, view: &RoutingView) -> Option<&Member> {
-        match self {
-            Self::Slot(slot) => view.owner(slot),
-            Self::Node(id) => view.table.member(id),
-        }
-    }
-
-    /// The database that must be selected for a part. Requests for a whole node run in database 0.
-    pub fn database(self) -> usize {
-        match self {
-            Self::Slot(slot) => slot.database(),
-            Self::Node(_) => 0,
-        }
-    }
-}
-
 /// Requests to one node.
 #[derive(Debug)]
-pub struct PlannedPart {
+pub(crate) struct PlannedPart {
     pub target: PartTarget,
     /// The encoded requests, in order.
     pub bytes: Vec<u8>,
@@ -70,7 +58,7 @@ pub struct PlannedPart {
 }
 
 /// Steps that run a command on other nodes.
-pub enum GatewayPlan {
+pub(crate) enum GatewayPlan {
     /// Forward the request unchanged to the slot's owner.
     Forward {
         slot: Slot,
@@ -112,7 +100,7 @@ pub enum GatewayPlan {
 impl GatewayPlan {
     /// Returns whether all earlier requests must finish first. That holds for requests with a dedicated
     /// connection, and for those that concern all keys.
-    pub fn is_exclusive(&self) -> bool {
+    pub(crate) fn is_exclusive(&self) -> bool {
         match self {
             Self::Watch { .. } | Self::Exec { .. } | Self::Block { .. } | Self::Transfer(_) => true,
             Self::Cover { .. } | Self::SplitExec(_) => true,
@@ -125,7 +113,7 @@ impl GatewayPlan {
     }
 
     /// Returns whether the request may run a script.
-    pub fn is_script(&self) -> bool {
+    pub(crate) fn is_script(&self) -> bool {
         match self {
             Self::Forward { is_script, .. } | Self::Exec { is_script, .. } => *is_script,
             Self::SplitExec(transaction) => transaction.has_script,
@@ -136,7 +124,7 @@ impl GatewayPlan {
 
 /// Plans a command that `admit` sent to other nodes. EXEC leaves the session's queue in
 /// place. `slot` is that of all keys, if `admit` has found that they share one.
-pub fn plan(
+pub(crate) fn plan(
     view: &RoutingView,
     config: &Config,
     session: &Session,
@@ -223,22 +211,7 @@ pub(super) fn split(
     merge: SlotMerge,
     args: Args<'_>,
 ) -> Result<SplitRequest, Error> {
-    // The distance between two keys includes the value of MSET.
-    let mut step = command.spec.key_step();
-    let mut keys = args.from_index(1);
-    let mut options = None;
-    if merge == SlotMerge::AllSet {
-        let request = MsetexRequest::parse(args)?;
-        if request.has_condition() {
-            return Err(Error::GatewayCrossSlot);
-        }
-        step = 2;
-        keys = request.pairs;
-        options = Some(request.option_words);
-    }
-    if !keys.len().is_multiple_of(step) {
-        return Err(Error::wrong_arity(command.full_name.as_str()));
-    }
+    let SplitArgs { keys, step, options } = SplitArgs::of(command, merge, args)?;
     let mut places: HashMap<Slot, usize> = HashMap::new();
     let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
     let mut order = Vec::with_capacity(keys.len() / step);
@@ -351,8 +324,8 @@ fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
 
 #[cfg(test)]
 mod tests {
-    use crate::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge, SlotMerge};
-    use crate::families;
+    use larder_command::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge, SlotMerge};
+    use larder_command::families;
 
     #[test]
     fn replies_are_merged_by_the_response_policy_of_redis() {

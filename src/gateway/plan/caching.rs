@@ -3,17 +3,17 @@
 //! This node records them before it forwards the request, and the other node tracks them, too. Its invalidations
 //! arrive on another connection than the reply, but the gateway delivers them behind all pending replies.
 
-use crate::core::keys;
-use crate::core::registry::{self, Command};
-use crate::core::session::Session;
-use crate::core::spec::flags::READONLY;
-use crate::core::spec::rules::MultiRule;
+use larder_command::core::keys;
+use larder_command::core::registry::{self, Command};
+use larder_command::core::session::Session;
+use larder_command::core::spec::flags::READONLY;
+use larder_command::core::spec::rules::MultiRule;
 use larder_hub::Hub;
 use larder_resp::args::Args;
 
 /// Records the keys that a forwarded request reads, if its client tracks keys. For EXEC, these are the keys of the
 /// queued commands. A script counts as a read of all its keys. Returns whether there are any.
-pub fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
+pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
     if !session.caching.on || !session.caching.applies() {
         return false;
     }

@@ -1,8 +1,8 @@
-//! The gateway's side of a command that [covers slots](crate::core::cover): asks the owners of the missing
+//! The gateway's side of a command that [covers slots](larder_command::core::cover): asks the owners of the missing
 //! slots in rounds, each with the latest slot table, until every slot is covered once.
 //!
 //! Slots that a node has not covered, because it is unreachable or has refused, are asked for again. The command fails when
-//! the [hold](super::Hold) of a missing slot ends. That hold begins with the last round that has covered slots.
+//! the [hold](Hold) of a missing slot ends. That hold begins with the last round that has covered slots.
 //!
 //! The slot of an unused database need not be covered. Each node is asked for it all the same, because this node may be
 //! the last to learn of its first use.
@@ -10,16 +10,17 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use super::Hold;
 use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, read_integer, take_element};
-use super::plan::{PartTarget, PlannedPart, part};
-use crate::core::cover::{format_ranges, parse_ranges};
-use crate::core::link::LinkMessage;
+use super::{PlannedPart, part};
 use larder_base::limits::MIGRATION_PAUSE_MAX_MS;
 use larder_base::rng::Rng;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
+use larder_command::cluster::gateway::Hold;
+use larder_command::cluster::gateway::PartTarget;
+use larder_command::core::cover::{format_ranges, parse_ranges};
+use larder_command::core::link::LinkMessage;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::events::Removal;
@@ -29,7 +30,7 @@ use larder_resp::reply::Reply;
 use larder_resp::reply_framing::parse_array_header;
 
 /// Progress of one command over all slots.
-pub struct Coverage {
+pub(crate) struct Coverage {
     request: OwnedArgs,
     missing: SlotSet,
     /// The slots that each node was asked for in this round, in the order of the parts.
@@ -38,7 +39,7 @@ pub struct Coverage {
     results: Vec<Vec<u8>>,
     /// The reply of a node that has ended the command.
     failure: Option<Vec<u8>>,
-    /// Unix time at the end of the first round, or of the last one that has covered slots.
+    /// Monotonic time at the end of the first round, or of the last one that has covered slots.
     progress_ms: Option<u64>,
     /// Unix time of the first round. The sender sets it, and [`Self::record_removal`] takes it.
     pub began_ms: Option<u64>,
@@ -48,7 +49,7 @@ pub struct Coverage {
 
 impl Coverage {
     /// Creates the state of a request for these slots that no node has received.
-    pub fn new(args: Args<'_>, slots: SlotSet) -> Self {
+    pub(crate) fn new(args: Args<'_>, slots: SlotSet) -> Self {
         Self {
             request: args.to_owned(),
             missing: slots,
@@ -62,7 +63,7 @@ impl Coverage {
     }
 
     /// Returns one part for each present owner of missing slots.
-    pub fn begin_round(&mut self, view: &RoutingView) -> Vec<PlannedPart> {
+    pub(crate) fn begin_round(&mut self, view: &RoutingView) -> Vec<PlannedPart> {
         for slot in self.missing.iter() {
             if let Some(owner) = view.owner(slot).filter(|owner| owner.is_present()) {
                 self.asked.entry(owner.id).or_default().insert(slot);
@@ -81,7 +82,7 @@ impl Coverage {
 
     /// Takes the replies to the parts of a round. Returns whether another round must follow. `may_wait` is
     /// [`Hold::check`].
-    pub fn end_round<'a>(
+    pub(crate) fn end_round<'a>(
         &mut self,
         replies: impl Iterator<Item = &'a [u8]>,
         view: &RoutingView,
@@ -117,7 +118,7 @@ impl Coverage {
     }
 
     /// Records one event for a flush or a purge that has ended, unless no node has done its part.
-    pub fn record_removal(&mut self, hub: &Hub, client: &Client) {
+    pub(crate) fn record_removal(&mut self, hub: &Hub, client: &Client) {
         let Some(began_ms) = self.began_ms.take().filter(|_| !self.results.is_empty()) else { return };
         let keys = self.results.iter().filter_map(|result| read_integer(result)).map(i64::unsigned_abs).sum();
         hub.record_removal(client, Removal { request: self.request.as_args(), db: 0, keys, began_ms });
@@ -129,7 +130,7 @@ impl Coverage {
     }
 
     /// Writes the merged results, or an error unless all slots are covered.
-    pub fn write(&self, merge_rule: &MergeRule, rng: &mut Rng, reply: &mut Reply) {
+    pub(crate) fn write(&self, merge_rule: &MergeRule, rng: &mut Rng, reply: &mut Reply) {
         match &self.failure {
             Some(error) if error.starts_with(b"-") => reply.relay(error),
             Some(_) => reply.error(&UNEXPECTED_REPLY),

@@ -14,18 +14,19 @@
 //! more until those are done, because they may have been refused, too.
 //!
 //! An upstream with a blocking command may be silent for as long as the command waits. It is closed in two
-//! cases: the node has not owned the slot for [`GATEWAY_STALE_BLOCK_MS`], or the reply is
-//! [`GATEWAY_RESPONSE_TIMEOUT_MS`] later than the command's timeout. An upstream for scripts may be silent
+//! cases: the node has not owned the slot for [`GATEWAY_RESPONSE_TIMEOUT_MS`], or the reply is
+//! that much later than the command's timeout. An upstream for scripts may be silent
 //! while its node is a member.
 //!
 //! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, the room of its client for a reply (see
 //! `account`), and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
 
+mod task;
+
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
-use std::future::poll_fn;
-use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+use std::io::ErrorKind::UnexpectedEof;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -38,20 +39,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::spawn_local;
-use tracing::debug;
 
 use crate::account::PartReply;
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::link::Caller;
 use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
-use crate::link::{Caller, connect};
 use larder_base::limits::{
     GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_RESPONSE_TIMEOUT_MS,
     GATEWAY_RETRY_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE_MS,
-    GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN,
-    WRITE_SLICES, YIELD_AFTER_READS,
+    GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
 };
 use larder_base::slot::Slot;
+use larder_command::core::link::stamp::Stamp;
 use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
 use larder_hub::Hub;
 use larder_hub::cluster::fencing::Fence;
@@ -146,6 +146,7 @@ struct UpstreamState {
     /// The client that the other node knows.
     caller: Option<Rc<Caller>>,
     client: Option<LinkClient>,
+    stamp: Option<Stamp>,
     /// Its calls are marked as overdue until the next input.
     is_overdue: bool,
     /// An acknowledgement was sent and not answered yet.
@@ -196,7 +197,7 @@ impl Upstream {
             state: RefCell::new(state),
         });
         hub.cluster.gateway_upstreams.fetch_add(1, Ordering::Relaxed);
-        spawn_local(run(Rc::clone(&upstream)));
+        spawn_local(task::run(Rc::clone(&upstream)));
         upstream
     }
 
@@ -321,10 +322,24 @@ impl Upstream {
         let last = || self.state.borrow().client.map(|last| LinkClient { is_repeating: false, ..last });
         let Some(client) = client.or_else(last) else { return };
         if self.state.borrow_mut().client.replace(client) != Some(client) {
-            let mut message = Vec::new();
-            LinkMessage::Client(client).encode_into(&mut message);
-            self.push(None, &message.into(), 1);
+            self.send_message(LinkMessage::Client(client));
         }
+    }
+
+    /// Sets the stamp of the writes that follow. Each write needs that, because clients share the upstream.
+    #[inline]
+    pub(crate) fn set_stamp(&self, stamp: Stamp) {
+        let stamp = stamp.rounded();
+        if self.state.borrow_mut().stamp.replace(stamp) != Some(stamp) {
+            self.send_message(LinkMessage::Stamp(stamp));
+        }
+    }
+
+    #[inline(never)]
+    fn send_message(&self, message: LinkMessage<'_>) {
+        let mut bytes = Vec::new();
+        message.encode_into(&mut bytes);
+        self.push(None, &bytes.into(), 1);
     }
 
     /// Whether requests have been waiting for this long without any input.
@@ -413,7 +428,7 @@ impl Upstream {
             (false, 0) => now_ns,
             (false, since_ns) => since_ns,
         };
-        let redirect_ms = if member { GATEWAY_STALE_BLOCK_MS } else { GATEWAY_REMOVED_NODE_TIMEOUT_MS };
+        let redirect_ms = if member { GATEWAY_RESPONSE_TIMEOUT_MS } else { GATEWAY_REMOVED_NODE_TIMEOUT_MS };
         wait.not_owner_since_ns != 0 && is_past(wait.not_owner_since_ns, redirect_ms)
             || wait.deadline_ns.is_some_and(|deadline_ns| is_past(deadline_ns, GATEWAY_RESPONSE_TIMEOUT_MS))
     }
@@ -646,29 +661,6 @@ impl UpstreamState {
         }
         Ok(())
     }
-}
-
-async fn run(upstream: Rc<Upstream>) {
-    let outcome = serve(&upstream).await;
-    if let Err(error) = &outcome
-        && !upstream.is_closed()
-    {
-        debug!("gateway connection to {} failed: {error}", upstream.address());
-    }
-    upstream.fail_pending(
-        outcome.is_err_and(|error| matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)),
-    );
-}
-
-async fn serve(upstream: &Upstream) -> io::Result<()> {
-    let mut stream = tokio::select! {
-        connected = connect(&upstream.hub, upstream.address()) => connected?,
-        // The handshake may still wait for its turn.
-        () = poll_fn(|cx| upstream.poll_closed(cx)) => return Ok(()),
-    };
-    upstream.state.borrow_mut().is_connected = true;
-    let mut input = ReplyBuffer::new();
-    poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
 }
 
 #[cfg(test)]

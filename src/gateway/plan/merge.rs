@@ -18,7 +18,7 @@ pub(super) const UNEXPECTED_REPLY: Error = Error::Fixed("ERR another node sent a
 
 /// Rule by which the replies of several nodes become one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MergeRule {
+pub(crate) enum MergeRule {
     /// Forwards the only reply.
     AsIs,
     Sum,
@@ -51,7 +51,7 @@ pub enum MergeRule {
 
 impl MergeRule {
     /// Writes the merged reply. `parts` holds complete replies in the plan's order.
-    pub fn write(&self, parts: &[&[u8]], rng: &mut Rng, reply: &mut Reply) {
+    pub(crate) fn write(&self, parts: &[&[u8]], rng: &mut Rng, reply: &mut Reply) {
         let is_error = |part: &&&[u8]| part.first() == Some(&b'-');
         if *self == Self::AnyOk {
             let is_other_error = |part: &&&[u8]| !part.starts_with(b"-NOTBUSY ");
@@ -210,12 +210,12 @@ fn read_integers(parts: &[&[u8]]) -> Option<Vec<i64>> {
 }
 
 /// Returns the number of an integer reply.
-pub fn read_integer(reply: &[u8]) -> Option<i64> {
+pub(crate) fn read_integer(reply: &[u8]) -> Option<i64> {
     parse_i64(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?)
 }
 
 /// Returns the content of a bulk string.
-pub fn read_bulk(reply: &[u8]) -> Option<&[u8]> {
+pub(crate) fn read_bulk(reply: &[u8]) -> Option<&[u8]> {
     let at = memchr::memchr(b'\n', reply)? + 1;
     reply.get(at..)?.strip_suffix(b"\r\n")
 }

@@ -11,20 +11,19 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use smallvec::SmallVec;
 
-use super::may_have_effects;
 use super::merge::{MergeRule, take_element};
-use super::plan::{PartTarget, PlannedPart, split};
-use crate::core::context::WorkerLocal;
-use crate::core::keys;
-use crate::core::registry::Command;
-use crate::core::session::{Session, Transaction};
-use crate::core::spec::flags::{DENYOOM, PUBSUB, READONLY, WRITE};
-use crate::core::spec::rules::GatewayRule;
-use crate::core::spec::{CommandGroup, Spec};
-use crate::dispatch::route::data_scope;
+use super::{PlannedPart, split};
 use larder_base::rng::Rng;
 use larder_base::slot::slot_of;
 use larder_cluster::routing::RoutingView;
+use larder_command::cluster::gateway::PartTarget;
+use larder_command::cluster::gateway::may_have_effects;
+use larder_command::core::keys;
+use larder_command::core::registry::Command;
+use larder_command::core::session::Transaction;
+use larder_command::core::spec::flags::{DENYOOM, PUBSUB, READONLY, WRITE};
+use larder_command::core::spec::rules::GatewayRule;
+use larder_command::core::spec::{CommandGroup, Spec};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -50,7 +49,7 @@ enum Wave {
 }
 
 /// A transaction in parts.
-pub struct SplitTransaction {
+pub(crate) struct SplitTransaction {
     /// The parts of each wave.
     pub waves: VecDeque<Vec<PlannedPart>>,
     /// Takes the replies to the parts in the order of the waves. Those of skipped waves may be missing.
@@ -61,7 +60,7 @@ pub struct SplitTransaction {
 
 /// The parts that hold the replies to one queued command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplySource {
+pub(crate) struct ReplySource {
     parts: SmallVec<[usize; 1]>,
     merge_rule: MergeRule,
 }
@@ -81,24 +80,8 @@ struct Parts {
     places: HashMap<PartTarget, usize>,
 }
 
-/// Rejects a command after MULTI if it needs keys of several slots together, before any part can run.
-pub(super) fn check_keys(
-    worker: &mut WorkerLocal,
-    session: &Session,
-    command: &'static Command,
-    args: Args<'_>,
-) -> Result<(), Error> {
-    if data_scope(worker, session, command, args).is_ok() {
-        return Ok(());
-    }
-    match command.spec.gateway {
-        GatewayRule::EachSlot(merge) => split(command, merge, args).map(drop),
-        _ => Err(Error::GatewayCrossSlot),
-    }
-}
-
 impl SplitTransaction {
-    /// Splits a transaction whose commands have passed [`check_keys`].
+    /// Splits a transaction whose commands were admitted.
     pub(super) fn new(view: &RoutingView, transaction: &Transaction) -> Result<Self, Error> {
         let queue = || transaction.queue.iter().map(|(command, args)| (*command, args.as_args()));
         let target_of = |command: &Command, args: Args<'_>| {
@@ -203,7 +186,7 @@ fn is_push(spec: &Spec) -> bool {
 }
 
 /// Returns whether a part with this reply has run. Errors of single commands do not count, as in any transaction.
-pub fn has_part_run(reply: &[u8]) -> bool {
+pub(crate) fn has_part_run(reply: &[u8]) -> bool {
     parse_array_header(reply).is_some()
 }
 

@@ -3,15 +3,15 @@
 //! Clients such as ioredis send a script once, and then only its digest, also within transactions. When the slot gets
 //! another owner, the gateway must be able to send the script there.
 
-use crate::core::context::WorkerLocal;
-use crate::core::registry::{self, Command};
-use crate::core::session::Session;
-use crate::core::spec::rules::ScriptSource;
-use crate::scripting::eval::remember;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::registry::{self, Command};
+use larder_command::core::session::Session;
+use larder_command::core::spec::rules::ScriptSource;
+use larder_command::scripting::eval::remember;
 use larder_resp::args::Args;
 
 /// Caches the script of a forwarded request. For EXEC, these are the scripts of the queued commands.
-pub fn remember_scripts(worker: &mut WorkerLocal, session: &Session, args: Args<'_>) {
+pub(crate) fn remember_scripts(worker: &mut WorkerLocal, session: &Session, args: Args<'_>) {
     let mut remember_body = |command: &Command, args: Args<'_>| {
         if matches!(command.spec.script, Some(ScriptSource::Body)) {
             remember(&worker.hub, &mut worker.state, &args[1]);

@@ -1,0 +1,244 @@
+//! Applies [the order of writes](larder_store::write_order) at the owner of their keys.
+//!
+//! Only a gateway knows whether a client still waits. So a write that has been in a socket for long is refused if it could
+//! overtake another, and the gateway drops it or sends it again. A write that is sent again meets its [`fate`].
+
+use std::sync::atomic::Ordering;
+
+use tracing::warn;
+
+use crate::cache::rule_effects::may_evict;
+use crate::cluster::keys::ENTRIES_PER_LOCK_MAX;
+use crate::core::context::Cx;
+use crate::core::keys::for_each_key;
+use crate::core::link::stamp::{LocalStamp, Stamp};
+use crate::core::session::RunMode;
+use crate::core::spec::Spec;
+use crate::core::spec::flags::{READONLY, WRITE};
+use crate::core::spec::rules::MultiRule;
+use larder_base::slot::{Slot, slot_of};
+use larder_config::choices::WriteAcks;
+use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::index::ScanPosition;
+use larder_store::index::scan::ScanCursor;
+use larder_store::key::Key;
+use larder_store::write_order::{Arrival, Effect, Fate, Later, Wait, WriteKind, fate};
+
+/// Whether the request may be a write that its client has given up before a later write to the slot, whose shard is locked.
+#[inline(always)]
+pub(crate) fn is_late(cx: &mut Cx<'_>, slot: Slot) -> bool {
+    if cx.command.spec.has(READONLY) {
+        return false;
+    }
+    let seen_ms = cx.session.stamp.as_ref().and_then(|stamp| stamp.unseen_since(|| cx.worker.mono_ms()));
+    seen_ms.is_some_and(|seen_ms| could_overtake(cx, slot, seen_ms))
+}
+
+#[cold]
+fn could_overtake(cx: &mut Cx<'_>, slot: Slot, seen_ms: i64) -> bool {
+    let spec = cx.command.spec;
+    let may_write = spec.has(WRITE) || spec.script.is_some() || spec.multi == MultiRule::Exec;
+    // The wait of a blocked command is no delay, and a purge locks no shard here.
+    let is_first_run = cx.session.run_mode == RunMode::Direct && cx.session.queue_ticket.is_none();
+    let shard_map = cx.hub.keyspace.shard_map();
+    may_write
+        && is_first_run
+        && cx
+            .data
+            .guard(shard_map.shard_of(slot))
+            .is_some_and(|shard| shard.history.has_write_after(shard_map.slot_in_shard(slot), seen_ms))
+}
+
+/// The arrival of the running request. That of a cluster client has not waited.
+#[inline]
+fn arrival(cx: &Cx<'_>) -> Arrival {
+    // A command that was blocked takes effect now.
+    let stamp = cx.session.stamp.filter(|_| cx.session.run_mode != RunMode::Rerun);
+    stamp
+        .unwrap_or_else(|| LocalStamp::own(Stamp { arrived_ms: cx.worker.mono_ms(), ..Stamp::default() }))
+        .arrival
+}
+
+/// Visits the keys of a write.
+#[inline(always)]
+fn visit_keys<'a>(spec: &Spec, args: Args<'a>, mut visit: impl FnMut(&'a [u8])) {
+    let only_key = spec.only_key(args);
+    match args.get(only_key).filter(|_| only_key != 0) {
+        Some(name) => visit(name),
+        // A command whose keys are unknown fails.
+        None => drop(for_each_key(spec, args, |at, _| visit(args.get(at).unwrap_or_default()))),
+    }
+}
+
+/// Calls the `handler` of a write on a cluster node, and adds the write to the history.
+///
+/// # Errors
+/// Those of the handler.
+#[inline(never)]
+pub(crate) fn call_in_order(
+    cx: &mut Cx<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    handler: impl FnOnce(&mut Cx<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let arrival = arrival(cx);
+    let kind = spec.write_kind(args);
+    if arrival.wait != Wait::None {
+        visit_keys(spec, args, |name| meet_fate(cx, name, kind, &arrival));
+        cx.worker.overtaken_keys.sort_unstable();
+    }
+    let dirty = cx.data.dirty;
+    let entries = if spec.kind == WriteKind::Other { count_entries(cx, spec, args) } else { None };
+    let result = handler(cx);
+    let effect = match kind {
+        _ if result.is_err() => None,
+        // A transaction or script may have read the key first, and relies on deleting only what it has seen.
+        WriteKind::Deletion | WriteKind::Overwrite
+            if cx.data.keeps_locks && cx.data.hits.get() + cx.data.misses.get() > 0 =>
+        {
+            Some(Effect::Created)
+        }
+        WriteKind::Deletion if cx.data.dirty == dirty => Some(Effect::FoundMissing),
+        WriteKind::Deletion => Some(Effect::Deleted),
+        _ if cx.data.dirty == dirty => None,
+        WriteKind::Overwrite => Some(Effect::Overwritten),
+        WriteKind::Other if spec.kind == WriteKind::Overwrite || count_entries(cx, spec, args) > entries => {
+            Some(Effect::Created)
+        }
+        // The remaining idempotent writes change only a TTL.
+        WriteKind::Other => (!(spec.is_idempotent)(args)).then_some(Effect::Edited),
+    };
+    let now_ms = cx.worker.mono_ms().cast_signed();
+    visit_keys(spec, args, |name| {
+        let key = cx.data.key(name);
+        if !cx.is_overtaken(&key)
+            && !cx.worker.late_fills.contains(name)
+            && let Some(shard) = cx.data.guard(key.shard)
+        {
+            shard.history.record(key.hashed, effect, &arrival, now_ms);
+        }
+    });
+    if arrival.wait != Wait::None {
+        cx.worker.overtaken_keys = Vec::new();
+    }
+    result
+}
+
+/// The entries in the shard of a write with one key. If they grow, it has created the key.
+fn count_entries(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) -> Option<usize> {
+    let name = args.get(spec.single_key).filter(|_| spec.single_key != 0)?;
+    Some(cx.data.existing_db(&cx.data.key(name)).map_or(0, |db| db.entries()))
+}
+
+/// Prepares one key for a write that has waited.
+#[cold]
+fn meet_fate(cx: &mut Cx<'_>, name: &[u8], kind: WriteKind, arrival: &Arrival) {
+    let key = cx.data.key(name);
+    if arrival.wait == Wait::SlotEviction {
+        for name in keys_of_slot(cx, &key) {
+            meet_fate(cx, &name, kind, &Arrival { wait: Wait::Eviction, ..*arrival });
+        }
+    }
+    let Some(later) = cx.data.guard(key.shard).map(|shard| shard.history.later(key.hashed, arrival)) else {
+        return;
+    };
+    let is_nested = cx.data.keeps_locks && !arrival.wait.is_abandoned();
+    let fate = match fate(arrival.wait, kind, later, cx.data.db == 0) {
+        // The next command of the transaction or script must see this write.
+        Fate::Skip if is_nested && arrival.wait == Wait::Held => Fate::EvictIfCreated,
+        Fate::Skip if is_nested => Fate::Run,
+        // Just before that deletion, SET NX would have failed. Other commands ignore the mark, and run.
+        Fate::Run
+            if !is_nested
+                && arrival.wait == Wait::Held
+                && kind == WriteKind::Other
+                && cx.command.spec.kind == WriteKind::Overwrite
+                && later == Later::Replaced(Effect::Deleted) =>
+        {
+            Fate::Skip
+        }
+        fate => fate,
+    };
+    match fate {
+        Fate::Run => {}
+        Fate::Skip => cx.worker.overtaken_keys.push(key.hashed.hash),
+        Fate::Evict => {
+            cx.worker.overtaken_keys.push(key.hashed.hash);
+            if is_evictable(cx, name) {
+                evict(cx, &key);
+            }
+        }
+        Fate::EvictAfterwards | Fate::EvictIfCreated => {
+            if is_evictable(cx, name) && (fate == Fate::EvictAfterwards || cx.data.find(&key).is_none()) {
+                cx.worker.late_fills.insert(name.into());
+            }
+        }
+    }
+}
+
+/// Whether a miss is allowed. With `cluster-write-acks all`, the operator has asked that a failure loses no write.
+fn is_evictable(cx: &Cx<'_>, name: &[u8]) -> bool {
+    let config = cx.worker.config();
+    config.cluster_write_acks != WriteAcks::All && may_evict(cx.hub, config, cx.data.db, name)
+}
+
+/// All keys in the hash slot of a key.
+fn keys_of_slot(cx: &mut Cx<'_>, key: &Key<'_>) -> Vec<Box<[u8]>> {
+    let mut names = Vec::new();
+    let mut next = Some(ScanCursor { slot: key.hashed.slot, position: ScanPosition::default() });
+    while let Some(step) = next.filter(|step| step.slot == key.hashed.slot) {
+        let scanned = cx.data.db(key).scanner().scan(step, ENTRIES_PER_LOCK_MAX, cx.now_ms, None, |name| {
+            // The scan may continue with later slots.
+            if slot_of(name) == key.slot {
+                names.push(name.into());
+            }
+        });
+        next = scanned.0;
+    }
+    names
+}
+
+fn evict(cx: &mut Cx<'_>, key: &Key<'_>) {
+    cx.record_deletion(key);
+    let Some(found) = cx.data.find_for_update(key) else { return };
+    cx.data.db(key).remove(key.hashed, found);
+    cx.data.notify(EventClass::Evicted, "evicted", key.bytes);
+    let count = cx.hub.cluster.gateway.late_evictions.fetch_add(1, Ordering::Relaxed) + 1;
+    if count.is_power_of_two() {
+        warn!(
+            "evicted a key whose value may be old, because a write that has waited cannot take its place among the \
+             key's other writes; larder_gateway_late_evictions_total is now {count}"
+        );
+    }
+}
+
+/// Evicts the keys that the request has filled too late. Call it at the end of the request, before its shards are unlocked.
+#[inline(always)]
+pub(crate) fn evict_late_fills(cx: &mut Cx<'_>) {
+    if !cx.worker.late_fills.is_empty() {
+        evict_listed(cx);
+    }
+}
+
+#[cold]
+fn evict_listed(cx: &mut Cx<'_>) {
+    for name in std::mem::take(&mut cx.worker.late_fills) {
+        let key = cx.data.key(&name);
+        // A long script has released its shards, and other clients may have written the key since.
+        if cx.data.guard(key.shard).is_some() {
+            evict(cx, &key);
+        }
+    }
+}
+
+/// Adds a flush or purge of a database to the history, if this is a cluster node. All or none of its shards must be locked.
+pub(crate) fn record_purge(cx: &mut Cx<'_>, db: usize) {
+    if cx.worker.is_cluster_member {
+        let arrival = arrival(cx);
+        for number in cx.hub.keyspace.map_of(db).database_shards() {
+            cx.data.with_shard(number, |shard| shard.history.record_purge(&arrival));
+        }
+    }
+}
