@@ -136,6 +136,11 @@ async fn handle_request(
         }),
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
+        RpcRequest::EventDemand(notice) => {
+            node.event_receivers().lock().record(&node.ownership().table(), process, notice);
+            pubsub::update_event_receivers(node);
+            RpcResponse::Done
+        }
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
         RpcRequest::GetStatement => RpcResponse::Statement(witnesses::own_statement(node)),
         RpcRequest::Attach { table, .. }

@@ -14,6 +14,7 @@ use crate::gossip::membership::Gossip;
 use crate::leader_hint::LeaderHint;
 use crate::lease::grantor::LeaseGrantor;
 use crate::local_member::LocalMember;
+use crate::pubsub_state::EventReceivers;
 use crate::replication::receiver::ReplicaReceiver;
 use crate::replication::streams::ReplicaStreams;
 use crate::rpc::abridged;
@@ -61,6 +62,7 @@ pub struct Node {
     receiver: Arc<ReplicaReceiver>,
     /// The reports of members that the control loop has not read.
     progress: Mutex<BTreeMap<NodeProcess, SnapshotProgress>>,
+    event_receivers: Mutex<EventReceivers>,
 }
 
 impl Node {
@@ -92,6 +94,7 @@ impl Node {
             streams,
             receiver: Arc::new(receiver),
             progress: Mutex::default(),
+            event_receivers: Mutex::default(),
         })
     }
 
@@ -105,6 +108,11 @@ impl Node {
     /// The latest reports of [progress](Self::note_progress) since the last call.
     pub(crate) fn take_progress(&self) -> BTreeMap<NodeProcess, SnapshotProgress> {
         std::mem::take(&mut *self.progress.lock())
+    }
+
+    /// The gateways that want the keyspace events of this node. Shards are locked under this lock.
+    pub(crate) fn event_receivers(&self) -> &Mutex<EventReceivers> {
+        &self.event_receivers
     }
 
     /// The id of this node.

@@ -56,7 +56,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                 );
                 let has_gateways = queues.values().any(|queue| queue.has_gateway);
                 outgoing.set_peers(!queues.is_empty(), has_gateways);
-                node.hub().keyspace_events.set_has_other_gateways(&node.hub().keyspace, has_gateways);
+                update_event_receivers(&node);
             }
             () = sleep(Duration::from_millis(PUBSUB_COALESCE_MS)), if coalesces => has_coalesced = true,
             Batch { scope, messages, records } = outgoing.next_outgoing(), if !coalesces => {
@@ -64,14 +64,31 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                 number += 1;
                 let request = RpcRequest::Publish { number, messages, scope };
                 let body = Bytes::from(message::encode(&request, &records));
-                for queue in queues.values().filter(|queue| scope == Scope::Cluster || queue.has_gateway) {
-                    queue.try_push(&outgoing.counts, &body, messages);
+                for (id, queue) in &queues {
+                    let is_receiver = match scope {
+                        Scope::Cluster => true,
+                        Scope::Shard => queue.has_gateway,
+                        Scope::Events => node.event_receivers().lock().contains(*id),
+                    };
+                    if is_receiver {
+                        queue.try_push(&outgoing.counts, &body, messages);
+                    }
                 }
                 // Published messages must not starve the replication, which shares this thread.
                 yield_now().await;
             }
         }
     }
+}
+
+/// Records and forwards keyspace events if the gateway of another member wants them. It may lock each shard.
+pub(crate) fn update_event_receivers(node: &Node) {
+    let hub = node.hub();
+    // The lock is held to the end, so that an earlier result cannot replace a later one.
+    let mut receivers = node.event_receivers().lock();
+    let has_receivers = receivers.update(&node.ownership().table(), node.process());
+    hub.pubsub.forward.set_has_event_receivers(has_receivers);
+    hub.keyspace_events.set_has_remote_receivers(&hub.keyspace, has_receivers);
 }
 
 /// Whether the slot table lists this process as present. Other nodes exchange messages only with such a one.

@@ -1,16 +1,17 @@
-//! State of the forwarding of published messages: the queues to other nodes, and the filter for received
-//! batches.
+//! State of the forwarding of published messages: the queues to other nodes, the receivers of keyspace events, and the
+//! filter for received batches.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
+use crate::rpc::message::DemandNotice;
 use crate::transport::frame::PeerHello;
 use larder_base::limits::{CLUSTER_NODES_MAX, PUBSUB_PEER_QUEUE_BYTES};
 use larder_base::lock::Mutex;
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_table::{Member, SlotTable};
 
 /// Free bytes in the queue to each member.
 #[derive(Debug, Default)]
@@ -28,6 +29,46 @@ impl PeerQueues {
     /// Sets the members with a queue, and the free bytes in each.
     pub(crate) fn set_budgets(&self, budgets: BTreeMap<NodeId, Arc<Semaphore>>) {
         *self.byte_budgets.lock() = budgets;
+    }
+}
+
+/// The members that get this node's keyspace events: those with a gateway that has not declined them.
+#[derive(Debug, Default)]
+pub(crate) struct EventReceivers {
+    /// The last notice of each process, which this node's table may not list yet. From [`CLUSTER_NODES_MAX`] entries on, only
+    /// those of members are kept.
+    notices: BTreeMap<NodeProcess, DemandNotice>,
+    receivers: BTreeSet<NodeId>,
+}
+
+impl EventReceivers {
+    /// Keeps a notice for the next [update](Self::update), unless a later one has overtaken it.
+    pub(crate) fn record(&mut self, table: &SlotTable, from: NodeProcess, notice: DemandNotice) {
+        if self.notices.len() >= CLUSTER_NODES_MAX {
+            self.notices.retain(|process, _| table.member(process.id).map(Member::process) == Some(*process));
+        }
+        if self.notices.get(&from).is_none_or(|known| known.number < notice.number) {
+            self.notices.insert(from, notice);
+        }
+    }
+
+    /// Finds the receivers of the events of the process `own`. Returns whether there are any.
+    pub(crate) fn update(&mut self, table: &SlotTable, own: NodeProcess) -> bool {
+        let joined_at = table.current_member(own.id, own.incarnation).map(|member| member.joined_at);
+        let declines =
+            |notice: &DemandNotice| !notice.is_wanted && Some(notice.receiver_joined_at) == joined_at;
+        let is_receiver = |member: &&Member| {
+            member.id != own.id
+                && member.client_address.gateway_port != 0
+                && !self.notices.get(&member.process()).is_some_and(declines)
+        };
+        self.receivers = table.present().filter(is_receiver).map(|member| member.id).collect();
+        !self.receivers.is_empty()
+    }
+
+    /// Whether the last update has found this member.
+    pub(crate) fn contains(&self, id: NodeId) -> bool {
+        self.receivers.contains(&id)
     }
 }
 
@@ -62,11 +103,30 @@ impl DedupFilter {
 
 #[cfg(test)]
 mod tests {
-    use super::DedupFilter;
+    use super::{DedupFilter, DemandNotice, EventReceivers};
     use crate::transport::frame::{LinkClass, PeerHello};
     use larder_base::format::FormatLevels;
     use larder_cluster::id::ClusterId;
     use larder_cluster::slot_table::examples::{member, table_of};
+
+    #[test]
+    fn only_a_current_notice_declines_events() {
+        let mut table = table_of(2);
+        let [own, other] = [0, 1].map(|at| table.members[at].process());
+        let receiver_joined_at = table.members[0].joined_at;
+        let mut receivers = EventReceivers::default();
+        table.members[1].client_address.gateway_port = 6380;
+        assert!(receivers.update(&table, own), "the gateway has not declined yet");
+        for (number, is_wanted, is_sent) in [(2, true, true), (1, false, true), (3, false, false)] {
+            receivers.record(&table, other, DemandNotice { number, receiver_joined_at, is_wanted });
+            assert_eq!(receivers.update(&table, own), is_sent, "after notice {number}");
+        }
+        let mut returned = table.clone();
+        returned.members[0].joined_at += 1;
+        assert!(receivers.update(&returned, own), "this node may have missed a notice");
+        table.members[1].incarnation += 1;
+        assert!(receivers.update(&table, own), "the notice is that of an earlier process");
+    }
 
     #[test]
     fn only_new_batches_of_members_are_accepted() {

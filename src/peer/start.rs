@@ -13,8 +13,8 @@ use super::node::{Node, NodeParts};
 use crate::control::bootstrap::{self, BootstrapContext};
 use crate::control::bootstrap_files::{self, BootstrapFileError};
 use crate::control::{
-    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes, reconnect,
-    recovery, registration, status,
+    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes, event_demand,
+    reconnect, recovery, registration, status,
 };
 use crate::dispatch::RpcServer;
 use crate::events;
@@ -322,6 +322,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
     tokio::spawn(status::publish_status(Arc::clone(node), queues));
+    tokio::spawn(event_demand::announce(Arc::clone(node)));
     tokio::spawn(reports::fetch_when_wanted(Arc::clone(node)));
     tokio::spawn(witnesses::ask_when_wanted(Arc::clone(node)));
     tokio::spawn(events::follow_tables(Arc::clone(node)));

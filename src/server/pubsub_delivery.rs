@@ -8,6 +8,7 @@ use tokio::task::yield_now;
 use crate::connection::scratch::WorkerContext;
 use larder_base::limits::{PUBSUB_DELIVERY_MESSAGES, PUBSUB_DELIVERY_SUBSCRIBERS};
 use larder_hub::Hub;
+use larder_hub::clients::flag;
 use larder_hub::pubsub::forward::{Records, Scope};
 
 /// Delivers the messages in a worker's queue for as long as the worker runs.
@@ -42,6 +43,9 @@ fn deliver_some(hub: &Hub, scope: Scope, records: &mut Records<'_>) -> bool {
             Scope::Cluster => {
                 hub.persistence.replica_feed.publish("PUBLISH", channel, message);
                 hub.pubsub.publish(channel, message, &limits, now_ms)
+            }
+            Scope::Events => {
+                hub.pubsub.publish_to(|client| client.has(flag::GATEWAY), channel, message, &limits, now_ms)
             }
             Scope::Shard => hub.pubsub.publish_shard(channel, message, &limits, now_ms),
         };

@@ -145,6 +145,16 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
     if pubsub.close_if_departed(&cx.session.client) {
         return Err(DEPARTED);
     }
+    // The other nodes must send their keyspace events before the reply says so. A transaction cannot wait for that.
+    if cx.session.via_gateway()
+        && !cx.data.keeps_locks
+        && pubsub.forward.has_peers()
+        && args.from_index(1).iter().any(|name| pubsub.may_match_events(kind, name))
+        && !pubsub.event_demand.request(cx.hub.clock.mono_ns())
+    {
+        cx.must_retry = true;
+        return Ok(());
+    }
     let word = match kind {
         SubscriptionKind::Channel => "subscribe",
         SubscriptionKind::Pattern => "psubscribe",

@@ -3,7 +3,8 @@
 //! Publishers append to one outgoing queue, which keeps the order of each publisher. Messages from one node are
 //! all delivered by the same worker, in order. They travel in batches, so a message needs neither an allocation
 //! nor a frame of its own. Without other nodes a publisher pays one relaxed load. SPUBLISH only goes to nodes with
-//! a gateway, whose clients may subscribe to shard channels of any slot.
+//! a gateway, whose clients may subscribe to shard channels of any slot. Keyspace events only go to the gateways that
+//! [want them](super::event_demand).
 //!
 //! No thread waits for room: a full queue drops the message for the other nodes and counts it. Each queue holds at
 //! most [`PUBSUB_QUEUE_BYTES`], including record headers. A batch holds [`PUBSUB_BATCH_BYTES`] or a single message
@@ -41,6 +42,8 @@ pub enum Scope {
     /// Regular channels, which all nodes share.
     Cluster,
     Shard,
+    /// Channels of keyspace notifications, which only the clients of a gateway get from other nodes.
+    Events,
 }
 
 /// Records that are sent together.
@@ -59,6 +62,8 @@ pub struct ForwardQueues {
     has_peers: AtomicBool,
     /// Whether some of them have a gateway.
     has_gateways: AtomicBool,
+    /// Whether some of these gateways want keyspace events.
+    has_event_receivers: AtomicBool,
     outgoing: Mutex<BoundedQueue<Batch>>,
     /// Notified when the queue is no longer empty.
     outgoing_ready: Notify,
@@ -91,6 +96,7 @@ impl ForwardQueues {
         Self {
             has_peers: AtomicBool::new(false),
             has_gateways: AtomicBool::new(false),
+            has_event_receivers: AtomicBool::new(false),
             outgoing: Mutex::default(),
             outgoing_ready: Notify::new(),
             inboxes: (0..workers).map(|_| Inbox::default()).collect(),
@@ -101,7 +107,7 @@ impl ForwardQueues {
     /// Forwards a message to the subscribers of `channel` on all other nodes.
     #[inline]
     pub fn publish(&self, channel: &[u8], message: &[u8]) {
-        if self.has_peers.load(Ordering::Relaxed) {
+        if self.has_peers() {
             self.enqueue(Scope::Cluster, channel, message);
         }
     }
@@ -111,6 +117,13 @@ impl ForwardQueues {
     pub fn publish_shard(&self, channel: &[u8], message: &[u8]) {
         if self.has_gateways.load(Ordering::Relaxed) {
             self.enqueue(Scope::Shard, channel, message);
+        }
+    }
+
+    /// Forwards a keyspace notification to the gateways that want it.
+    pub(super) fn publish_event(&self, channel: &[u8], message: &[u8]) {
+        if self.has_event_receivers.load(Ordering::Relaxed) {
+            self.enqueue(Scope::Events, channel, message);
         }
     }
 
@@ -150,6 +163,17 @@ impl ForwardQueues {
     pub fn set_peers(&self, others: bool, gateways: bool) {
         self.has_peers.store(others, Ordering::Relaxed);
         self.has_gateways.store(gateways, Ordering::Relaxed);
+    }
+
+    /// Whether this node exchanges messages with other nodes.
+    #[inline]
+    pub fn has_peers(&self) -> bool {
+        self.has_peers.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the gateway of another node wants keyspace events.
+    pub fn set_has_event_receivers(&self, has_receivers: bool) {
+        self.has_event_receivers.store(has_receivers, Ordering::Relaxed);
     }
 
     /// Waits for the next batch for other nodes. For a single task; cancel safe.

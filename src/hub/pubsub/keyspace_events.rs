@@ -132,8 +132,8 @@ pub struct EventDispatcher {
     configured_classes: AtomicU32,
     /// Whether any client can receive events.
     has_subscribers: AtomicBool,
-    /// Whether another node has a gateway, whose subscribers are unknown here.
-    has_other_gateways: AtomicBool,
+    /// Whether the gateway of another node wants events.
+    has_remote_receivers: AtomicBool,
     listeners: RwLock<Vec<EventListener>>,
     /// Serialises changes of the enabled classes.
     update_lock: Mutex<()>,
@@ -147,7 +147,7 @@ impl Default for EventDispatcher {
             enabled_classes: AtomicU32::default(),
             configured_classes: AtomicU32::default(),
             has_subscribers: AtomicBool::default(),
-            has_other_gateways: AtomicBool::default(),
+            has_remote_receivers: AtomicBool::default(),
             listeners: RwLock::default(),
             update_lock: Mutex::default(),
             queues: repeat_with(Queue::default).take(SHARDS_MAX).collect(),
@@ -184,16 +184,16 @@ impl EventDispatcher {
         self.update(keyspace, || self.has_subscribers.store(has_subscribers, Ordering::Relaxed));
     }
 
-    /// Sets whether another node has a gateway. If so, the configured events are recorded also without a subscriber here.
-    pub fn set_has_other_gateways(&self, keyspace: &Keyspace, has_gateways: bool) {
-        self.update(keyspace, || self.has_other_gateways.store(has_gateways, Ordering::Relaxed));
+    /// Sets whether the gateway of another node wants events. If so, they are recorded also without a subscriber here.
+    pub fn set_has_remote_receivers(&self, keyspace: &Keyspace, has_receivers: bool) {
+        self.update(keyspace, || self.has_remote_receivers.store(has_receivers, Ordering::Relaxed));
     }
 
     fn update(&self, keyspace: &Keyspace, change: impl FnOnce()) {
         let _guard = self.update_lock.lock();
         change();
         let has_subscribers =
-            self.has_subscribers.load(Ordering::Relaxed) || self.has_other_gateways.load(Ordering::Relaxed);
+            self.has_subscribers.load(Ordering::Relaxed) || self.has_remote_receivers.load(Ordering::Relaxed);
         let enabled = if has_subscribers { self.configured_classes.load(Ordering::Relaxed) } else { 0 };
         let before = self.enabled_classes.swap(enabled, Ordering::Relaxed);
         if (before ^ enabled) & STORE_CLASSES != 0 {

@@ -3,8 +3,8 @@
 //! An event is published to `__keyspace@<db>__:<key>` and `__keyevent@<db>__:<event>`, as `notify-keyspace-events`
 //! selects. While no subscription matches such a channel, no events are recorded.
 //!
-//! In a cluster, the events of the databases 1 to 15 also go to the other nodes, whose gateways may have subscribers.
-//! Those of database 0 stay on their node, as in Redis Cluster.
+//! In a cluster, the events also go to the other nodes whose gateways [want them](super::event_demand). A subscriber at
+//! the client port gets only those of its own node, as in Redis Cluster.
 
 use std::sync::Arc;
 
@@ -58,9 +58,7 @@ fn publish(pubsub: &PubSub, config: &ConfigStore, now_ms: u64, change: &Keyspace
             channel.extend_from_slice(b"__:");
             channel.extend_from_slice(name);
             pubsub.publish(&channel, message, limits, now_ms);
-            if change.db != 0 {
-                pubsub.forward.publish(&channel, message);
-            }
+            pubsub.forward.publish_event(&channel, message);
         }
     }
 }

@@ -12,12 +12,14 @@
 //! - `channels`, `patterns`: subscribers by channel and by pattern
 //! - `departure`: disconnects the subscribers of a node that has left its cluster
 //! - `slot_loss`: ends subscriptions to shard channels of lost slots
+//! - [`event_demand`]: whether the gateway's clients want the keyspace events of other nodes
 //! - [`forward`]: messages from and to other nodes
 //! - [`keyspace_events`]: changes of keys, and their listeners
 //! - [`keyspace_notifications`]: publishes these changes
 
 mod channels;
 mod departure;
+pub mod event_demand;
 pub mod forward;
 pub mod keyspace_events;
 pub mod keyspace_notifications;
@@ -31,8 +33,9 @@ use smallvec::SmallVec;
 
 use crate::clients::encoded_message::EncodedMessage;
 use crate::clients::wake_queue::WakeQueue;
-use crate::clients::{Client, OutputBufferLimit, PushOutcome};
+use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
 use crate::pubsub::channels::{Channels, SubscriberSet, SubscriptionTable};
+use crate::pubsub::event_demand::EventDemand;
 use crate::pubsub::forward::ForwardQueues;
 use larder_base::limits::WAKE_DIRECT_MAX;
 use larder_base::lock::Mutex;
@@ -70,6 +73,7 @@ pub type EventSubscriberHook = Box<dyn Fn(bool) + Send + Sync>;
 pub struct PubSub {
     /// Published messages from and to other nodes.
     pub forward: ForwardQueues,
+    pub event_demand: EventDemand,
     channels: Channels,
     patterns: Patterns,
     shard_channels: Channels,
@@ -118,7 +122,7 @@ impl PubSub {
             if client.adjust_subscriptions(kind as usize, true) {
                 self.clients.fetch_add(1, Ordering::Relaxed);
             }
-            self.track_event_subscription(kind, name, true);
+            self.track_event_subscription(kind, name, client, true);
         }
         is_new
     }
@@ -130,7 +134,7 @@ impl PubSub {
             if client.adjust_subscriptions(kind as usize, false) {
                 self.clients.fetch_sub(1, Ordering::Relaxed);
             }
-            self.track_event_subscription(kind, name, false);
+            self.track_event_subscription(kind, name, client, false);
         }
         was_there
     }
@@ -139,18 +143,30 @@ impl PubSub {
     ///
     /// Returns the number of deliveries; a client with several matching subscriptions counts for each.
     pub fn publish(&self, channel: &[u8], message: &[u8], limits: &OutputLimits, now_ms: u64) -> usize {
+        self.publish_to(|_| true, channel, message, limits, now_ms)
+    }
+
+    /// As [`Self::publish`], only to the subscribers for which `is_receiver` is true.
+    pub fn publish_to(
+        &self,
+        is_receiver: impl Fn(&Client) -> bool + Copy,
+        channel: &[u8],
+        message: &[u8],
+        limits: &OutputLimits,
+        now_ms: u64,
+    ) -> usize {
         let limit = limits.pubsub.into();
         let mut receivers = 0;
         if let Some(set) = self.channels.find(channel) {
             let elements: [&[u8]; 3] = [b"message", channel, message];
-            receivers += self.send(&set, &EncodedMessage::new(&elements), limit, now_ms);
+            receivers += self.send(&set, is_receiver, &EncodedMessage::new(&elements), limit, now_ms);
         }
         if self.patterns.any() {
             let mut matching: SmallVec<[Arc<SubscriberSet>; 8]> = SmallVec::new();
             self.patterns.collect_matching(channel, &mut matching);
             for set in matching {
                 let elements: [&[u8]; 4] = [b"pmessage", set.name(), channel, message];
-                receivers += self.send(&set, &EncodedMessage::new(&elements), limit, now_ms);
+                receivers += self.send(&set, is_receiver, &EncodedMessage::new(&elements), limit, now_ms);
             }
         }
         self.record_delivery(receivers);
@@ -164,7 +180,8 @@ impl PubSub {
             return 0;
         };
         let elements: [&[u8]; 3] = [b"smessage", channel, message];
-        let receivers = self.send(&set, &EncodedMessage::new(&elements), limits.pubsub.into(), now_ms);
+        let receivers =
+            self.send(&set, |_| true, &EncodedMessage::new(&elements), limits.pubsub.into(), now_ms);
         self.record_delivery(receivers);
         receivers
     }
@@ -172,6 +189,7 @@ impl PubSub {
     fn send(
         &self,
         set: &SubscriberSet,
+        is_receiver: impl Fn(&Client) -> bool,
         message: &EncodedMessage<'_>,
         limit: OutputBufferLimit,
         now_ms: u64,
@@ -179,18 +197,20 @@ impl PubSub {
         let mut receivers = 0;
         let mut direct_wakes = WAKE_DIRECT_MAX;
         let mut batches: SmallVec<[Vec<Arc<Client>>; 8]> = SmallVec::new();
-        set.for_each_member(|client| match client.push_message(message, limit, now_ms) {
-            PushOutcome::Disconnected | PushOutcome::LimitExceeded => {}
-            PushOutcome::Queued => receivers += 1,
-            PushOutcome::NeedsWake => {
-                receivers += 1;
-                let worker = client.worker.load(Ordering::Relaxed);
-                if direct_wakes > 0 || worker >= self.wake_queues.len() {
-                    direct_wakes = direct_wakes.saturating_sub(1);
-                    return client.wake_for_outbox();
+        set.for_each_member(|client| {
+            match is_receiver(client).then(|| client.push_message(message, limit, now_ms)) {
+                None | Some(PushOutcome::Disconnected | PushOutcome::LimitExceeded) => {}
+                Some(PushOutcome::Queued) => receivers += 1,
+                Some(PushOutcome::NeedsWake) => {
+                    receivers += 1;
+                    let worker = client.worker.load(Ordering::Relaxed);
+                    if direct_wakes > 0 || worker >= self.wake_queues.len() {
+                        direct_wakes = direct_wakes.saturating_sub(1);
+                        return client.wake_for_outbox();
+                    }
+                    batches.resize_with(self.wake_queues.len(), Vec::new);
+                    batches[worker].push(Arc::clone(client));
                 }
-                batches.resize_with(self.wake_queues.len(), Vec::new);
-                batches[worker].push(Arc::clone(client));
             }
         });
         for (queue, batch) in self.wake_queues.iter().zip(batches) {
@@ -288,10 +308,13 @@ impl PubSub {
     }
 
     /// Counts the subscriptions that match channels of keyspace notifications.
-    fn track_event_subscription(&self, kind: SubscriptionKind, name: &[u8], more: bool) {
+    fn track_event_subscription(&self, kind: SubscriptionKind, name: &[u8], client: &Client, more: bool) {
         let Some(hook) = &self.event_hook else { return };
         if !self.may_match_events(kind, name) {
             return;
+        }
+        if client.has(flag::GATEWAY) {
+            self.event_demand.count_subscription(more);
         }
         // Calling the hook under the lock keeps its calls in order.
         let mut count = self.event_subscriptions.lock();

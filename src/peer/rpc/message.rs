@@ -38,6 +38,17 @@ pub(crate) fn voters_digest(nodes: &[NodeId]) -> u32 {
     nodes.iter().map(start).fold(0, |all, one| all ^ one)
 }
 
+/// Says whether the sender's gateway wants the keyspace events of the receiver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DemandNotice {
+    /// Higher for each later notice of the same process.
+    pub number: u64,
+    /// The version at which the receiver joined or returned. An absence voids the notice, because an absent member is not
+    /// told of changes.
+    pub receiver_joined_at: u64,
+    pub is_wanted: bool,
+}
+
 /// Start of a first copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRequest {
@@ -159,10 +170,12 @@ pub enum RpcRequest {
     GetReport,
     /// The sender saves or loads a snapshot. This is a notification.
     Progress(SnapshotProgress),
+    /// The response follows when the receiver records and sends its events accordingly.
+    EventDemand(DemandNotice),
 }
 
 impl RpcRequest {
-    /// Whether a replica answers it by work on the keys of its copies.
+    /// Whether its answer takes work on the keys, or the locks of their shards.
     pub(crate) fn works_on_keys(&self) -> bool {
         matches!(
             self,
@@ -171,6 +184,7 @@ impl RpcRequest {
                 | Self::Checksums { .. }
                 | Self::SampleKeys { .. }
                 | Self::KeyChecksums { .. }
+                | Self::EventDemand(_)
         )
     }
 }

@@ -143,8 +143,9 @@ impl Db {
     pub(super) fn notify_observers(&mut self, change: &Change<'_>) {
         let Some(observers) = self.observers.get_mut() else { return };
         self.has_changed |= observers.notify(change);
-        // Replicas remove expired keys on their own.
-        if change.cause != Cause::Expiry
+        // Replicas remove expired keys on their own, but late. One that took over before that would repeat the event.
+        let is_published_removal = observers.events_enabled && change.entry.is_none();
+        if (change.cause != Cause::Expiry || is_published_removal)
             && let Some(mut writer) = self.log_writer()
             && writer.log.has_slot(change.slot)
         {

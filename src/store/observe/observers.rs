@@ -61,7 +61,7 @@ pub(crate) struct Observers {
     /// `None` unless a client has recently begun to load a key.
     pub(super) fill_leases: Option<Box<FillLeases>>,
     /// Keyspace events.
-    pub(super) events_enabled: bool,
+    pub(crate) events_enabled: bool,
     pub(super) events: Vec<KeyEventWithKey>,
     pub(crate) modified_keys_enabled: bool,
     pub(super) modified_keys: ModifiedKeys,

@@ -246,6 +246,7 @@ impl Host {
         for shard in 0..keyspace.shards() {
             keyspace.maintain(shard, node.clock().wall_ms(), true);
         }
+        node.hub().finish_maintenance(0, node.clock().wall_ms());
     }
 
     /// Whether this machine has the keys of a process, and the cluster must still wait for them.

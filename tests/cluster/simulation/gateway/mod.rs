@@ -6,6 +6,7 @@
 //! - `dead_replica`: the replica of their keys fails.
 //! - `late_writes`: the order of writes that have waited, and abandoned invalidations.
 //! - `history`: the history checker for cache clients.
+//! - `keyspace_events`: a subscriber gets the events of all nodes.
 //! - `random`: impatient clients under random faults.
 
 pub mod connection;
@@ -13,6 +14,7 @@ mod dead_gateway;
 mod dead_owner;
 mod dead_replica;
 mod history;
+mod keyspace_events;
 mod late_writes;
 mod random;
 
@@ -28,6 +30,7 @@ pub use dead_gateway::*;
 pub use dead_owner::*;
 pub use dead_replica::*;
 pub use history::*;
+pub use keyspace_events::*;
 pub use late_writes::*;
 pub use random::*;
 
