@@ -3,8 +3,8 @@
 //!
 //! The rules are those of `src/cluster/README.md`. A node counts its lease from the time when it *sent* the
 //! request (R1). The leader expires a process only when the lease of its last grant has ended on any clock
-//! whose rate differs by less than 10 % (R4). A new leader does not know the grants of its predecessors, so it
-//! waits that long for all members. All times are nanoseconds of the leader's monotonic clock.
+//! whose rate differs by less than 10 % (R4). A new leader does not know the grants of its predecessors, only
+//! [a time](LeaseTable::inherit) after which there was none. All times are nanoseconds of the leader's monotonic clock.
 //!
 //! While the leader is paused, no member can renew its lease. So its pauses extend the timeouts of all members
 //! (R12). Such pauses come from a suspended machine, or from the CPU throttling of a container.
@@ -41,6 +41,8 @@ struct LeaseGrant {
     granted_at_ns: u64,
     /// [`LeaseTable::paused_ns`] at that time.
     paused_ns: u64,
+    /// The latest start of a lease from an earlier leader, while the member has none from this one.
+    inherited_ns: Option<u64>,
     /// The member was declared dead. It gets no lease again, because its slots may be reassigned at any moment.
     is_expired: bool,
 }
@@ -55,6 +57,27 @@ impl LeaseTable {
         leases
     }
 
+    /// Tells a leadership that has just begun that no lease of an earlier leader began after `earlier_ns`.
+    ///
+    /// It would be safe to count all timeouts from then, but the members need time to find the new leader. So that time counts
+    /// only for the last member without a new lease, once all others have shown that the leader can be found. After a whole
+    /// lease without a leader it counts for none, because the network may only just have returned.
+    pub fn inherit(&mut self, earlier_ns: u64, now_ns: u64) {
+        if now_ns.saturating_sub(earlier_ns) < self.lease_ns {
+            for grant in self.granted.values_mut() {
+                grant.inherited_ns = Some(earlier_ns);
+            }
+        }
+    }
+
+    /// Counts the timeout of a member from its inherited lease, if no other member has such a lease.
+    fn backdate_last_inherited(&mut self) {
+        let mut inherited = self.granted.values_mut().filter_map(|grant| Some((grant.inherited_ns?, grant)));
+        if let (Some((earlier_ns, grant)), None) = (inherited.next(), inherited.next()) {
+            grant.granted_at_ns = earlier_ns;
+        }
+    }
+
     /// Resumes an interrupted leadership at `now_ns`. No member could renew its lease during the interruption,
     /// so all timeouts start again. Processes already declared dead stay so: their absence was proposed and may
     /// still be committed in this leadership.
@@ -63,6 +86,7 @@ impl LeaseTable {
             if !grant.is_expired {
                 grant.granted_at_ns = now_ns;
                 grant.paused_ns = self.paused_ns;
+                grant.inherited_ns = None;
             }
         }
     }
@@ -93,6 +117,9 @@ impl LeaseTable {
             Some(grant) => {
                 grant.granted_at_ns = now_ns;
                 grant.paused_ns = self.paused_ns;
+                if grant.inherited_ns.take().is_some() {
+                    self.backdate_last_inherited();
+                }
                 true
             }
             None => false,
@@ -131,8 +158,13 @@ impl LeaseTable {
     fn sync_members(&mut self, now_ns: u64) {
         let known = std::mem::take(&mut self.granted);
         for &Member { id, joined_at, .. } in self.table.present() {
-            let new =
-                LeaseGrant { joined_at, granted_at_ns: now_ns, paused_ns: self.paused_ns, is_expired: false };
+            let new = LeaseGrant {
+                joined_at,
+                granted_at_ns: now_ns,
+                paused_ns: self.paused_ns,
+                inherited_ns: None,
+                is_expired: false,
+            };
             let known = known.get(&id).filter(|grant| grant.joined_at == joined_at);
             self.granted.insert(id, known.copied().unwrap_or(new));
         }
@@ -192,6 +224,28 @@ mod tests {
         let expired = expire(&mut leases, 100 + TIMEOUT_NS);
         assert_eq!(expired, [member(0).id]);
         assert_eq!(leases.expire(1_000 + TIMEOUT_NS).len(), 2);
+    }
+
+    #[test]
+    fn the_last_member_without_a_new_lease_expires_with_its_old_one() {
+        let table = table_of(3);
+        let elected = |now_ns: u64, renewals: usize| {
+            let mut leases = LeaseTable::begin(&table, LEASE_NS, now_ns);
+            leases.inherit(100, now_ns);
+            assert!(table.members[..renewals].iter().all(|member| leases.grant(member, now_ns)));
+            leases
+        };
+        let soon_ns = LEASE_NS * 3 / 4;
+        let end_ns = 100 + TIMEOUT_NS;
+        assert_eq!(expire(&mut elected(soon_ns, 2), end_ns - 1), []);
+        assert_eq!(expire(&mut elected(soon_ns, 2), end_ns), [member(2).id]);
+        assert_eq!(expire(&mut elected(soon_ns, 3), end_ns), [], "all have new leases");
+        assert_eq!(expire(&mut elected(soon_ns, 1), end_ns), [], "one of the two may only be slow");
+        assert_eq!(expire(&mut elected(100 + LEASE_NS, 2), end_ns), [], "there was no leader for long");
+        let mut interrupted = elected(soon_ns, 1);
+        interrupted.restart_timeouts(LEASE_NS);
+        assert!(interrupted.grant(&table.members[1], LEASE_NS));
+        assert_eq!(expire(&mut interrupted, end_ns), [], "all timeouts have started again");
     }
 
     /// Otherwise the first one's slots could go to the second one, which is dead, too.

@@ -224,7 +224,8 @@ async fn start_tasks(
     let gossip = Gossip::start(gossip_config, pool.clone(), metadata_of(&member), seeds.addresses());
     let timing = Timing { node_timeout_ms: config.node_timeout_ms, align_pause: crate::tick::time_within_ms };
     let transport = Arc::new(RpcRaftTransport { rpc: Arc::clone(&rpc) });
-    let consensus = Consensus::open(storage, transport, timing, Rng::seeded(rng.next_u64())).await;
+    let consensus =
+        Consensus::open(storage, transport, timing, hub.clock.clone(), Rng::seeded(rng.next_u64())).await;
     let consensus = consensus.map_err(StartError::Consensus)?;
     let lease_grantor = LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns());
     let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), NodeProcess { id, incarnation }, cluster));

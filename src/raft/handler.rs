@@ -33,13 +33,20 @@ impl Consensus {
         }
         let raft = self.raft();
         let is_leaders = message.request.is_from_leader();
+        let leadership = message.request.leadership();
+        let contacts = &self.shared.leader_contacts;
+        if is_leaders {
+            contacts.record(leadership);
+        }
+        let vote_reply =
+            |response| RaftReply::Vote { response, contact_age_ns: contacts.age_except(leadership) };
         let reply = match message.request {
             RaftRequest::Append(append) => {
                 let appended = self.with_rng_seed(raft.append_entries(append)).await;
                 appended.map(|result| RaftReply::Append(result.map_err(StreamAppendError::from)))
             }
-            RaftRequest::PreVote(vote) => self.with_rng_seed(raft.pre_vote(vote)).await.map(RaftReply::Vote),
-            RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(RaftReply::Vote),
+            RaftRequest::PreVote(vote) => self.with_rng_seed(raft.pre_vote(vote)).await.map(vote_reply),
+            RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(vote_reply),
             RaftRequest::Snapshot { vote, meta, table } => {
                 let snapshot = to_raft_snapshot(StoredSnapshot { meta, table });
                 let installed = self.with_rng_seed(raft.install_full_snapshot(vote, snapshot)).await;

@@ -19,6 +19,7 @@
 mod compaction;
 mod error;
 mod handler;
+mod leader_contacts;
 mod network;
 pub mod node_identity;
 mod reconfigure;
@@ -37,14 +38,16 @@ use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError,
 use openraft::{Config, ReadPolicy, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
 
+use larder_base::clock::Clock;
 use larder_base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::rng::Rng;
-use larder_cluster::generation::Generation;
+use larder_cluster::generation::{Generation, Term};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::witnesses::LogEnd;
 use larder_cluster::slot_table::{ChangeError, ChangeResult, SlotTable, TableChange};
 
+use crate::leader_contacts::LeaderContacts;
 use crate::state_file::encoded_bytes;
 use crate::state_machine::TableStateMachine;
 use network::PeerClientFactory;
@@ -91,8 +94,8 @@ impl Timing {
     }
 
     /// openraft lets a follower campaign after `leader_stickiness` (the longest election timeout) and one
-    /// election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. The new leader then waits
-    /// for the old leases, so a failover takes less than two node timeouts. A node timeout has ten heartbeats.
+    /// election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. So there is a new leader
+    /// before the lease of the old one has expired. A node timeout has ten heartbeats.
     fn config(self) -> Config {
         let total = self.node_timeout().as_millis() as u64;
         Config {
@@ -168,6 +171,7 @@ struct Shared {
     status: watch::Sender<RaftStatus>,
     /// Notified when a leader's message is accepted, and when a quorum has confirmed this node as the leader.
     contact: Arc<Notify>,
+    leader_contacts: Arc<LeaderContacts>,
 }
 
 /// The openraft instance of one generation, and the task that watches its metrics.
@@ -193,6 +197,7 @@ impl Consensus {
         storage: RaftStorage,
         transport: Arc<dyn RaftTransport>,
         timing: Timing,
+        clock: Clock,
         mut rng: Rng,
     ) -> BoxFuture<'static, Result<Self, ConsensusError>> {
         Box::pin(async move {
@@ -200,7 +205,15 @@ impl Consensus {
             let table = watch::Sender::new(Arc::<SlotTable>::default());
             let status = watch::Sender::new(RaftStatus::default());
             let contact = Arc::new(Notify::new());
-            let parts = CoreParts { id, storage: &storage, transport: &transport, timing, table: &table };
+            let leader_contacts = Arc::new(LeaderContacts::new(clock));
+            let parts = CoreParts {
+                id,
+                storage: &storage,
+                transport: &transport,
+                timing,
+                table: &table,
+                leader_contacts: &leader_contacts,
+            };
             let raft = RaftRuntime::scope(rng.next_u64(), parts.start()).await?;
             let generation = storage.generation();
             let watcher = status::watch_metrics(&raft, id, generation, timing, &storage, &status, &contact);
@@ -219,6 +232,7 @@ impl Consensus {
                 table,
                 status,
                 contact,
+                leader_contacts,
             };
             Ok(Self { shared: Arc::new(shared) })
         })
@@ -324,6 +338,9 @@ impl Consensus {
     pub fn confirm(&self) -> BoxFuture<'_, Result<(), ConfirmError>> {
         Box::pin(async move {
             let raft = self.raft();
+            // If the status lags, the contact counts as one of an earlier leadership, which is safe.
+            let term = self.shared.status.borrow().term;
+            self.shared.leader_contacts.record((term, self.id()));
             let ensure = self.with_rng_seed(raft.ensure_linearizable(ReadPolicy::ReadIndex));
             match tokio::time::timeout(self.shared.timing.node_timeout(), ensure).await {
                 Ok(Ok(_)) => {
@@ -336,6 +353,11 @@ impl Consensus {
                 Ok(Err(_)) | Err(_) => Err(ConfirmError::NoQuorum),
             }
         })
+    }
+
+    /// For the leader of `term`: no lease of an earlier leader began after this time of [`Clock::boot_ns`] (rule R4).
+    pub fn earlier_leases_ns(&self, term: Term) -> u64 {
+        self.shared.leader_contacts.latest_except((term, self.id()))
     }
 
     /// Transfers leadership to the most up-to-date of these voters, and waits until another node leads. Does
@@ -448,12 +470,15 @@ impl Consensus {
             error
         };
         shared.storage.begin_generation(generation, table).await;
+        // The voters of the old generation take no part in the next election, so their contacts stay unknown.
+        shared.leader_contacts.record_age(0);
         let parts = CoreParts {
             id: shared.id,
             storage: &shared.storage,
             transport: &shared.transport,
             timing: shared.timing,
             table: &shared.table,
+            leader_contacts: &shared.leader_contacts,
         };
         let raft = self.with_rng_seed(parts.start()).await.map_err(failed)?;
         let watcher = status::watch_metrics(
@@ -498,6 +523,7 @@ struct CoreParts<'a> {
     transport: &'a Arc<dyn RaftTransport>,
     timing: Timing,
     table: &'a watch::Sender<Arc<SlotTable>>,
+    leader_contacts: &'a Arc<LeaderContacts>,
 }
 
 impl CoreParts<'_> {
@@ -508,6 +534,7 @@ impl CoreParts<'_> {
             transport: Arc::clone(self.transport),
             generation: self.storage.generation(),
             from: self.id,
+            leader_contacts: Arc::clone(self.leader_contacts),
         };
         let machine = TableStateMachine::new(self.storage.clone(), self.table.clone());
         Raft::new(self.id, Arc::new(config), network, self.storage.log(), machine)

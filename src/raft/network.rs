@@ -20,11 +20,12 @@ use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetwor
 use serde::{Deserialize, Serialize};
 
 use larder_base::limits::{RAFT_LOG_BATCH, RAFT_MESSAGE_MAX_BYTES};
-use larder_cluster::generation::Generation;
+use larder_cluster::generation::{Generation, Term};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::leader_contacts::{LeaderContacts, Leadership};
 use crate::state_file::{TERM_AND_INDEX_MAX, is_in_range, is_valid_entry};
 use crate::state_machine::RaftSnapshot;
 
@@ -69,7 +70,11 @@ pub enum RaftRequest {
 pub enum RaftReply {
     /// It has no hint for a conflict, because the log is short enough for the leader to search it.
     Append(StreamAppendResult<TypeConfig>),
-    Vote(VoteResponse<TypeConfig>),
+    Vote {
+        response: VoteResponse<TypeConfig>,
+        /// Time since the last contact with an earlier leader of which the voter knows (R4).
+        contact_age_ns: u64,
+    },
     Snapshot(SnapshotResponse<TypeConfig>),
     Transfer(TransferLeaderResponse<TypeConfig>),
     /// The request had no effect, for this reason.
@@ -80,6 +85,17 @@ impl RaftRequest {
     /// Whether only a leader sends this request.
     pub(crate) fn is_from_leader(&self) -> bool {
         matches!(self, Self::Append(_) | Self::Snapshot { .. })
+    }
+
+    /// The leadership that the sender has or asks for.
+    pub(crate) fn leadership(&self) -> Leadership {
+        let vote = match self {
+            Self::Append(append) => &append.vote,
+            Self::Vote(request) | Self::PreVote(request) => &request.vote,
+            Self::Snapshot { vote, .. } => vote,
+            Self::Transfer(request) => request.from_leader(),
+        };
+        (Term(vote.leader_id.term), vote.leader_id.node_id)
     }
 
     /// Whether the request is consistent. openraft relies on that.
@@ -172,6 +188,7 @@ pub(super) struct PeerClientFactory {
     pub transport: Arc<dyn RaftTransport>,
     pub generation: Generation,
     pub from: NodeId,
+    pub leader_contacts: Arc<LeaderContacts>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
@@ -183,6 +200,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
             generation: self.generation,
             from: self.from,
             to: target,
+            leader_contacts: Arc::clone(&self.leader_contacts),
         }
     }
 }
@@ -193,6 +211,7 @@ pub(super) struct PeerClient {
     generation: Generation,
     from: NodeId,
     to: NodeId,
+    leader_contacts: Arc<LeaderContacts>,
 }
 
 type NetworkError = RPCError<TypeConfig>;
@@ -251,7 +270,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
         match self.call(RPCTypes::Vote, RaftRequest::Vote(rpc), &option).await? {
-            RaftReply::Vote(reply) => Ok(reply),
+            RaftReply::Vote { response, contact_age_ns } => {
+                // Only the voters of the quorum matter. One that refuses may still hear a leader that has no quorum.
+                if response.vote_granted {
+                    self.leader_contacts.record_age(contact_age_ns);
+                }
+                Ok(response)
+            }
             _ => Err(unexpected_reply()),
         }
     }
@@ -262,7 +287,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
         match self.call(RPCTypes::Vote, RaftRequest::PreVote(rpc), &option).await? {
-            RaftReply::Vote(reply) => Ok(reply),
+            RaftReply::Vote { response, .. } => Ok(response),
             _ => Err(unexpected_reply()),
         }
     }

@@ -145,7 +145,8 @@ impl LeaseGrantor {
                 current.confirmed_at_ns = now_ns;
             }
             current => {
-                let leases = LeaseTable::begin(table, self.lease_ns, now_ns);
+                let mut leases = LeaseTable::begin(table, self.lease_ns, now_ns);
+                leases.inherit(self.consensus.earlier_leases_ns(leadership.term), now_ns);
                 *current =
                     Some(Leadership { generation_and_term: leadership, leases, confirmed_at_ns: now_ns });
                 increment(&self.hub.cluster.counters.elections_won);

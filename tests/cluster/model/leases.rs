@@ -5,6 +5,7 @@
 //! Simplifications:
 //! - The log is one list of tables, and the current leader appends to it at once. Raft itself is not
 //!   modelled.
+//! - A new leader knows the earliest time that the model of the [succession](super::succession) allows.
 //! - A node applies any later table at any time.
 //! - Time is counted in ticks. A lease lasts two, and a slow clock may add one.
 //!
@@ -39,7 +40,7 @@ pub enum Rule {
     ConfirmedGrant,
     /// A lease comes with the leader's table, which the node applies first (R3).
     TableInGrant,
-    /// A new leader assumes that every node has just been granted a lease (R4).
+    /// A new leader assumes that every node has a lease from the last confirmation of an earlier leader (R4).
     NewLeaderWaits,
     /// A slot that arrives without a migration starts empty, even if old keys are left.
     ClearBeforeServe,
@@ -137,6 +138,8 @@ pub struct State {
     log: Vec<Table>,
     /// The time of the last grant to each node that the current leader knows or assumes.
     granted: [u8; 2],
+    /// The latest request that the first leader has granted. Its last confirmation was no earlier.
+    confirmed: u8,
     nodes: [Node; 2],
     /// All messages ever sent. Each may arrive at any time, repeatedly, or never.
     wire: BTreeSet<Message>,
@@ -332,6 +335,10 @@ impl Leases {
                     if leader == state.leader {
                         state.granted[node] = now;
                     }
+                    // The last leader has no successor, so its times would only multiply the states.
+                    if state.leader == 0 {
+                        state.confirmed = state.confirmed.max(at);
+                    }
                 }
             }
             Action::Renew(node) => {
@@ -465,6 +472,7 @@ impl Model for Leases {
             leader: 0,
             log: vec![table],
             granted: [0, 0],
+            confirmed: 0,
             nodes: [owner, node],
             wire: BTreeSet::new(),
             writes: 0,
@@ -489,7 +497,8 @@ impl Model for Leases {
             Action::Tick => state.now += 1,
             Action::NewLeader => {
                 state.leader += 1;
-                state.granted = if self.keeps(Rule::NewLeaderWaits) { [state.now; 2] } else { [0; 2] };
+                let confirmed = std::mem::take(&mut state.confirmed);
+                state.granted = if self.keeps(Rule::NewLeaderWaits) { [confirmed; 2] } else { [0; 2] };
             }
             Action::LoseRequest(node) => state.nodes[node].renewal = Renewal::None,
             Action::Apply(node, version) => self.apply(&mut state, node, version),

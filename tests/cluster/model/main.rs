@@ -14,6 +14,7 @@ mod late_writes;
 mod leases;
 mod replica_reads;
 mod replicas;
+mod succession;
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -27,6 +28,7 @@ use leases::Leases;
 use replica_reads::ReplicaReads;
 use replicas::Replicas;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use succession::Succession;
 
 /// Largest number of generated states in a bounded exploration, including repeated ones.
 const STATES_MAX: usize = 1_500_000;
@@ -130,6 +132,21 @@ fn leases_and_migrations_are_safe_with_all_rules() {
             holds("moves and a restart", all(0, 1, true));
             holds("leases, moves and a restart", all(TICKS, 1, true));
         }
+    }
+}
+
+#[test]
+fn a_new_leader_knows_of_earlier_leases_with_all_rules() {
+    let all = |campaigns, changes_voters| Succession { without: None, campaigns, changes_voters };
+    holds_within("leaders in a row", all(3, false), None);
+    holds_within("leaders and new voters", all(depth().unwrap_or(2), true), None);
+}
+
+#[test]
+fn each_kind_of_contact_with_a_leader_is_necessary() {
+    use succession::Rule;
+    for rule in [Rule::Answer, Rule::OwnConfirmation, Rule::Start, Rule::Vote] {
+        breaks(&format!("{rule:?}"), Succession { without: Some(rule), campaigns: 1, changes_voters: false });
     }
 }
 

@@ -3,6 +3,7 @@
 //! the election timeouts. Tasks that are ready at the same instant run in an order that differs between runs.
 
 mod chaos;
+mod earlier_leases;
 mod guarantees;
 mod log_size;
 mod network;

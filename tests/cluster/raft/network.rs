@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use larder::base::clock::Clock;
 use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
@@ -47,6 +48,8 @@ pub struct Net {
     faults: Arc<Mutex<Faults>>,
     /// The timing of the nodes that start from now on.
     pub timing: Timing,
+    /// The clock by which all nodes record their contacts with leaders. Only a test moves it.
+    pub clock: Clock,
 }
 
 struct Line {
@@ -78,7 +81,7 @@ impl Net {
             loss_percent: 0,
             delay_ms: 2,
         };
-        Self { faults: Arc::new(Mutex::new(faults)), timing: TIMING }
+        Self { faults: Arc::new(Mutex::new(faults)), timing: TIMING, clock: Clock::manual(0) }
     }
 
     /// A network of `count` nodes in one cluster, the first `voters` of which vote.
@@ -108,8 +111,9 @@ impl Net {
         let (from, _) = storage.identity();
         let seed = self.faults.lock().rng.next_u64();
         let line = Arc::new(Line { net: self.clone(), from });
-        let agreement =
-            Consensus::open(storage, line, self.timing, Rng::seeded(seed)).await.expect("it opens");
+        let agreement = Consensus::open(storage, line, self.timing, self.clock.clone(), Rng::seeded(seed))
+            .await
+            .expect("it opens");
         self.faults.lock().nodes.insert(from, agreement.clone());
         agreement
     }
