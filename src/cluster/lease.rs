@@ -136,6 +136,11 @@ impl LeaseTable {
             && (self.without_grant(now_ns, 1).count() == expired || self.without_grant(now_ns, 3).count() > 0)
     }
 
+    /// The first end of a member's timeout after `after_ns`.
+    pub fn next_expiry_ns(&self, after_ns: u64) -> Option<u64> {
+        self.deadlines(2).map(|(_, at_ns)| at_ns).filter(|at_ns| *at_ns > after_ns).min()
+    }
+
     /// Declares the members dead whose leases have certainly expired at `now_ns`. They get no lease until the slot table
     /// shows their absence and their return.
     pub fn expire(&mut self, now_ns: u64) -> Vec<Member> {
@@ -170,15 +175,21 @@ impl LeaseTable {
         }
     }
 
-    /// Members without a grant for this many halves of their timeout. Pauses of the leader at most double that time, or
-    /// a leader with too little processor time would never declare a node dead.
+    /// Members without a grant for this many halves of their timeout.
     fn without_grant(&self, now_ns: u64, halves: u64) -> impl Iterator<Item = &Member> {
-        let is_late = move |(id, grant): &(&NodeId, &LeaseGrant)| {
-            let timeout_ns = self.failure_timeout_ns(**id) * halves / 2;
+        self.deadlines(halves)
+            .filter(move |(_, at_ns)| now_ns >= *at_ns)
+            .filter_map(|(id, _)| self.table.member(id))
+    }
+
+    /// For each member, the end of this many halves of its timeout. Pauses of the leader at most double that time, or
+    /// a leader with too little processor time would never declare a node dead.
+    fn deadlines(&self, halves: u64) -> impl Iterator<Item = (NodeId, u64)> {
+        self.granted.iter().map(move |(id, grant)| {
+            let timeout_ns = self.failure_timeout_ns(*id) * halves / 2;
             let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
-            now_ns >= grant.granted_at_ns.saturating_add(timeout_ns + paused_ns)
-        };
-        self.granted.iter().filter(is_late).filter_map(|(id, _)| self.table.member(*id))
+            (*id, grant.granted_at_ns.saturating_add(timeout_ns + paused_ns))
+        })
     }
 }
 
@@ -221,6 +232,8 @@ mod tests {
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 100);
         assert_eq!(leases.expire(99 + TIMEOUT_NS).len(), 0, "a new leader waits for all members");
         assert!(leases.grant(&table.members[1], 1_000));
+        assert_eq!(leases.next_expiry_ns(1_000), Some(100 + TIMEOUT_NS));
+        assert_eq!(leases.next_expiry_ns(100 + TIMEOUT_NS), Some(1_000 + TIMEOUT_NS));
         let expired = expire(&mut leases, 100 + TIMEOUT_NS);
         assert_eq!(expired, [member(0).id]);
         assert_eq!(leases.expire(1_000 + TIMEOUT_NS).len(), 2);

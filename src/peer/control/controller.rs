@@ -2,7 +2,7 @@
 //! voters and sends each new slot table to all members.
 //!
 //! Every decision is proposed through Raft, so a former leader does no harm. A failed step is repeated in the
-//! next round. Rounds run at least every `TICK_MS` and after each change of the slot table.
+//! next round. Rounds run at least every `TICK_MS`, when a lease expires, and after each change of the slot table.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -70,8 +70,9 @@ pub(crate) async fn run(node: Arc<Node>) {
             tracing::debug!("this node no longer leads the cluster");
             was_leader = false;
         }
-        // Leases expire without an event, so rounds also run periodically.
-        tick::wait_for(TICK_MS, table.changed()).await;
+        // Waits end without an event, so rounds also run periodically. A failover does not wait for that period.
+        let pause_ms = node.lease_grantor().until_next_expiry_ms().unwrap_or(TICK_MS).min(TICK_MS);
+        tick::wait_for(pause_ms, table.changed()).await;
         // The yield lets `broadcast_table` run first, because paused slots resume only when the new table arrives.
         tokio::task::yield_now().await;
     }

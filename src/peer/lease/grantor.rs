@@ -220,6 +220,13 @@ impl LeaseGrantor {
         }
     }
 
+    /// Time until the timeout of a further member ends, unless it renews its lease.
+    pub(crate) fn until_next_expiry_ms(&self) -> Option<u64> {
+        let now_ns = self.clock.boot_ns();
+        let expiry_ns = self.leadership.lock().as_ref()?.leases.next_expiry_ns(now_ns)?;
+        Some((expiry_ns - now_ns).div_ceil(1_000_000))
+    }
+
     /// Whether all other nodes have missed two renewals.
     fn hears_no_requests(&self, table: &SlotTable) -> bool {
         let longest_ns = table.present().map(Member::lease_ns).fold(self.lease_ns, u64::max);

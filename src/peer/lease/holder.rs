@@ -23,9 +23,9 @@ use larder_hub::cluster::counters::increment;
 
 /// Maximum number of slot tables installed during one attempt.
 const TABLES_PER_RENEWAL: usize = 8;
-/// Maximum number of concurrent attempts. Each quarter of a lease starts a round, and a response after a
-/// whole lease is useless.
-const ATTEMPTS_MAX: usize = 4 * RenewalPath::ALL.len();
+/// Maximum number of concurrent attempts. During an election, each twentieth of a lease may start a round, and a response
+/// after a whole lease is useless. With less room, the attempts at a silent leader would keep out those at its successor.
+const ATTEMPTS_MAX: usize = 20 * RenewalPath::ALL.len();
 /// Rounds that use all paths after a missing response: half a minute by default.
 const REDUNDANT_ROUNDS: u32 = 64;
 

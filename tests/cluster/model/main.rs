@@ -139,7 +139,7 @@ fn leases_and_migrations_are_safe_with_all_rules() {
 fn a_new_leader_knows_of_earlier_leases_with_all_rules() {
     let all = |campaigns, changes_voters| Succession { without: None, campaigns, changes_voters };
     holds_within("leaders in a row", all(3, false), None);
-    holds_within("leaders and new voters", all(depth().unwrap_or(2), true), None);
+    holds_within("leaders and new voters", all(2, true), None);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::host::NODE_TIMEOUT_MS;
 use crate::{FORM_MS, World, case_of};
 
 /// Longest time until the other nodes serve the slots of a lost node. The promise of "about 2.3 s" is the wait of
-/// R4. The leader's next round and its messages add to it.
+/// R4. The leader's last confirmation and its messages add to it.
 pub const PROMISED_MS: u64 = 2_500;
 /// Longest time until all slots are served again if the process of a follower is restarted at once.
 const PROMISED_RESTART_MS: u64 = 1_000;

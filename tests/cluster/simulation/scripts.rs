@@ -35,7 +35,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(drain::a_draining_node_keeps_its_lease, 4),
     script!(failover::a_crashed_node_is_replaced_in_time, 15),
     script!(failover::a_restarted_follower_is_replaced_in_time, 4),
-    script!(failover::an_isolated_leader_is_replaced_in_time, 8),
+    script!(failover::an_isolated_leader_is_replaced_in_time, 12),
     script!(failover::a_crashed_leader_is_replaced_in_time, 15),
     script!(gateway::a_gateway_that_wakes_up_executes_no_old_input, 16),
     script!(gateway::the_workers_of_a_dead_gateway_take_no_jobs, 4),
