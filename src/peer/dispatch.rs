@@ -11,9 +11,10 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::node::Node;
-use super::pubsub_state::DedupFilter;
+use super::pubsub::state::DedupFilter;
 use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::control::{duplicate_nodes, recovery};
+use crate::pubsub::forwarding;
 use crate::rpc::abridged;
 use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::transport::frame::PeerHello;
@@ -21,7 +22,7 @@ use crate::transport::net::BoxFuture;
 use crate::transport::peer_error::PeerError;
 use crate::transport::pool::RequestHandler;
 use crate::transport::threads::run_on;
-use crate::{pubsub, reports, witnesses};
+use crate::{reports, witnesses};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{TableChange, TableVersion};
 use larder_hub::cluster::links::Link;
@@ -90,7 +91,7 @@ impl RequestHandler for RpcServer {
                 let start = body.len() - payload.len();
                 let records = Bytes::from(body).slice(start..);
                 let filter = &self.pubsub_filter;
-                pubsub::receive(self.node.hub(), filter, from, number, scope, messages, records);
+                forwarding::receive(self.node.hub(), filter, from, number, scope, messages, records);
             }
             RpcRequest::Changesets { .. } => {
                 let start = body.len() - payload.len();
@@ -138,7 +139,7 @@ async fn handle_request(
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
         RpcRequest::EventDemand(notice) => {
             node.event_receivers().lock().record(&node.ownership().table(), process, notice);
-            pubsub::update_event_receivers(node);
+            forwarding::update_event_receivers(node);
             RpcResponse::Done
         }
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),

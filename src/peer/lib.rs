@@ -13,6 +13,7 @@
 //! - `gossip`: discovery of nodes and their metadata
 //! - `slots`: the current slot table, and the slots that this node serves
 //! - `replication`: changes of slots, from their primary to their replicas, and the hand-over of slots
+//! - `pubsub`: published messages and keyspace events, to and from other nodes
 //! - `lease`: grants and renewals of leases
 //! - `control`: bootstrap, recovery, the decisions of the leader, and this node's membership
 //!
@@ -21,7 +22,6 @@
 //! - `local_member`: this node as a member of the cluster
 //! - `table_client`: submits slot table changes to the leader, and installs new tables
 //! - `leader_hint`: the last known leader, for nodes without a vote
-//! - `pubsub`, `pubsub_state`: send published messages to other nodes, and receive theirs
 //! - `reports`: fetches the reports of other nodes for the overview
 //! - `witnesses`: asks the members whether the answer of a replica may go to a client
 //! - `links`: finds the members that this node cannot reach, and reports them
@@ -42,7 +42,6 @@ mod links;
 mod local_member;
 pub mod node;
 mod pubsub;
-mod pubsub_state;
 pub mod replication;
 mod reports;
 pub mod rpc;

@@ -14,7 +14,7 @@ use crate::gossip::membership::Gossip;
 use crate::leader_hint::LeaderHint;
 use crate::lease::grantor::LeaseGrantor;
 use crate::local_member::LocalMember;
-use crate::pubsub_state::EventReceivers;
+use crate::pubsub::state::EventReceivers;
 use crate::replication::receiver::ReplicaReceiver;
 use crate::replication::streams::ReplicaStreams;
 use crate::rpc::abridged;

@@ -13,8 +13,8 @@ use super::node::{Node, NodeParts};
 use crate::control::bootstrap::{self, BootstrapContext};
 use crate::control::bootstrap_files::{self, BootstrapFileError};
 use crate::control::{
-    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes, event_demand,
-    reconnect, recovery, registration, status,
+    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes, reconnect,
+    recovery, registration, status,
 };
 use crate::dispatch::RpcServer;
 use crate::events;
@@ -24,8 +24,8 @@ use crate::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
 use crate::lease::grantor::LeaseGrantor;
 use crate::lease::{expiry, holder};
 use crate::links;
-use crate::pubsub;
-use crate::pubsub_state::PeerQueues;
+use crate::pubsub::state::PeerQueues;
+use crate::pubsub::{event_demand, forwarding};
 use crate::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
 use crate::reports;
 use crate::rpc::client::RpcClient;
@@ -305,7 +305,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
         .replication(1)
         .spawn(client_notices::run(Arc::clone(&hub), Arc::clone(ownership.loss_notifier())));
     let queues = Arc::new(PeerQueues::default());
-    threads.replication(1).spawn(pubsub::forward(Arc::clone(node), Arc::clone(&queues)));
+    threads.replication(1).spawn(forwarding::forward(Arc::clone(node), Arc::clone(&queues)));
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
     tokio::spawn(reconnect::run(Arc::clone(node)));

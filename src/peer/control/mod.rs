@@ -14,7 +14,6 @@
 //! - `linger`: the time for which a node without slots still redirects clients
 //! - `admin`: performs the requests of operators
 //! - `databases`: proposes the place of a database at its first use, and for an operator
-//! - `event_demand`: tells the other members whether this node's gateway wants their keyspace events
 //! - `cleanup`: purges the keys of lost slots
 //! - `status`: publishes the status of this node
 
@@ -27,7 +26,6 @@ pub(crate) mod controller;
 pub(super) mod databases;
 pub(super) mod departure;
 pub(super) mod duplicate_nodes;
-pub(super) mod event_demand;
 mod linger;
 pub(super) mod reconnect;
 pub(crate) mod recovery;

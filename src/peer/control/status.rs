@@ -12,7 +12,7 @@ use crate::control::bootstrap::no_leader_reason;
 use crate::gossip::membership::MembershipView;
 use crate::gossip::metadata::PeerMetadata;
 use crate::node::Node;
-use crate::pubsub_state::PeerQueues;
+use crate::pubsub::state::PeerQueues;
 use crate::tick;
 use crate::transport::connections::PeerConnectionState;
 use crate::transport::frame::LinkClass;

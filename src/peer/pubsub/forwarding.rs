@@ -17,8 +17,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::node::Node;
-use super::pubsub_state::{DedupFilter, PeerQueues};
+use super::state::{DedupFilter, PeerQueues};
+use crate::node::Node;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{self, RpcRequest};
 use crate::transport::frame::PeerHello;
