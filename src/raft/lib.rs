@@ -360,6 +360,11 @@ impl Consensus {
         self.shared.leader_contacts.latest_except((term, self.id()))
     }
 
+    /// Moves [that time](Self::earlier_leases_ns) to the present, because no vote tells of the leases of another generation.
+    pub fn assume_earlier_leases(&self) {
+        self.shared.leader_contacts.record_age(0);
+    }
+
     /// Transfers leadership to the most up-to-date of these voters, and waits until another node leads. Does
     /// nothing on a follower.
     ///
@@ -471,7 +476,7 @@ impl Consensus {
         };
         shared.storage.begin_generation(generation, table).await;
         // The voters of the old generation take no part in the next election, so their contacts stay unknown.
-        shared.leader_contacts.record_age(0);
+        self.assume_earlier_leases();
         let parts = CoreParts {
             id: shared.id,
             storage: &shared.storage,

@@ -70,6 +70,8 @@ pub(crate) async fn is_newest_generation(node: &Arc<Node>, table: &SlotTable) ->
     if !is_seamless {
         let asked_ns = node.clock().boot_ns();
         announce_table(node, table).await;
+        // A leader of another generation may have granted leases until it got the table.
+        node.consensus().assume_earlier_leases();
         let took_ns = node.clock().boot_ns().saturating_sub(asked_ns);
         if Duration::from_nanos(took_ns.saturating_sub(node.local().lease_ns())) > response_timeout(node) {
             // The process was suspended in between, so the responses may be outdated.

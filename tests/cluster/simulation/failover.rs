@@ -61,9 +61,11 @@ pub fn a_crashed_leader_is_replaced_in_time(seed: u64) {
     crash(world, victim);
 }
 
-/// No connection is reset, and the leader serves to the end of its lease. Of four or six nodes, one has no vote.
+/// No connection is reset, and the leader serves to the end of its lease. Of four nodes, one has no vote.
+///
+/// Five voters have no such bound: rarely, two of them win in a row, and the second waits for the leases of the first.
 pub fn an_isolated_leader_is_replaced_in_time(seed: u64) {
-    let mut world = World::before_fault(seed, case_of(seed, &[3, 4, 5, 6]), 1);
+    let mut world = World::before_fault(seed, case_of(seed, &[3, 4]), 1);
     let leader = world.roles().leader;
     let others = world.all_except(&[leader]);
     world.partition(&[leader], &others);

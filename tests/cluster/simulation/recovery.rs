@@ -211,3 +211,17 @@ pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     let table = world.seen.newest();
     assert_eq!((table.present().count(), table.recoveries()), (2, 1));
 }
+
+/// A leader of another generation may grant leases until the new table reaches it, which is long after the election.
+pub fn a_recovered_leader_waits_a_whole_lease_after_its_announcement(seed: u64) {
+    let mut world = World::before_fault(seed, 2, 1);
+    let roles = world.roles();
+    let survivor = roles.non_voters[0];
+    world.hosts[roles.leader].crash(&mut world.sim);
+    world.wait(SETTLE_MS, "the old lease has expired", |world| !world.hosts[survivor].is_leased());
+    let node = world.hosts[survivor].node().expect("the process runs");
+    let _outcome = node.hub().cluster.request(AdminRequest::Recover).expect("the queue has room");
+    world.wait(SETTLE_MS, "the new leader grants leases", |world| world.hosts[survivor].is_leased());
+    world.watch(PROMISED_SILENCE_MS, "the lost node keeps its slots", |world| !world.serve_all(&[survivor]));
+    world.wait(SETTLE_MS, "all slots are served", |world| world.serve_all(&[survivor]));
+}

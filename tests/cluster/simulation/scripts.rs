@@ -88,6 +88,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
     script!(recovery::recovery_fails_while_a_leader_exists, 6),
     script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
+    script!(recovery::a_recovered_leader_waits_a_whole_lease_after_its_announcement, 2),
     script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
     script!(replacements::replacements_in_a_row_keep_the_quorum_and_all_keys, 3),
     script!(replicas::no_key_is_lost_with_a_node, 4),
