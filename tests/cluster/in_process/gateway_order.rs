@@ -129,6 +129,7 @@ fn fake_node(log: &Arc<Log>, policy: impl Fn(&Log, &str) -> Answer + Send + Sync
 
 /// Serves one connection until either side closes it.
 fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()> {
+    stream.set_nodelay(true).ok()?;
     let mut output = stream.try_clone().ok()?;
     let mut input = BufReader::new(stream);
     let mut slots_to_cover = None;

@@ -11,7 +11,7 @@ use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{ClientAddress, Member, SlotTable};
 use larder::command::core::context::WorkerLocal;
-use larder::command::core::session::{GatewaySession, Origin, Session};
+use larder::command::core::session::Session;
 use larder::command::dispatch::execute::{CommandOutcome, execute};
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -174,63 +174,10 @@ fn data_commands_fail_without_a_lease() {
 }
 
 #[test]
-fn the_gateway_holds_commands_until_its_node_has_a_lease_again() {
-    let mut node = Node::serving();
-    let mine = node.key_of(1);
-    node.session.origin = Origin::Gateway(GatewaySession::default());
-    for (words, reply) in [(&["INCR", &mine][..], ":1\r\n"), (&["PING"], "+PONG\r\n")] {
-        node.hub.cluster.router.end_lease();
-        assert_eq!(node.reply_to(words), None);
-        // An election takes less than a node timeout.
-        node.session.retrying_since_ms -= Config::default().cluster_node_timeout;
-        assert_eq!(node.reply_to(words), None);
-        node.hub.cluster.router.extend_lease(u64::MAX);
-        node.assert_reply(words, reply);
-    }
-}
-
-#[test]
-fn commands_fail_at_once_while_an_outage_outlasts_the_hold() {
-    let mut node = Node::serving();
-    let mine = node.key_of(1);
-    node.session.origin = Origin::Gateway(GatewaySession::default());
-    node.hub.clock.stop_and_advance_wall_ms(0);
-    node.hub.cluster.router.end_lease();
-    assert_eq!(node.reply_to(&["GET", &mine]), None);
-    node.session.retrying_since_ms -= Config::default().gateway_hold_ms();
-    let error = |subject: &str| {
-        format!(
-            "-CLUSTERDOWN {subject} waits for node node-1, which has no lease; see larder cluster status\r\n"
-        )
-    };
-    for _ in 0..2 {
-        node.assert_reply(&["GET", &mine], &error(&format!("Slot {}", slot_of(mine.as_bytes()).number())));
-    }
-    // A load balancer in front of the gateways chooses another node.
-    node.assert_reply(&["PING"], &error("The command"));
-    // A later outage has a hold of its own.
-    node.hub.clock.stop_and_advance_wall_ms(1_000);
-    assert_eq!(node.reply_to(&["GET", &mine]), None);
-}
-
-#[test]
 fn a_slot_without_an_owner_returns_clusterdown() {
     let mut node = Node::new(Config::default());
     node.hub.cluster.router.extend_lease(u64::MAX);
     node.assert_reply(&["GET", "k"], "-CLUSTERDOWN Hash slot not served\r\n");
-}
-
-#[test]
-fn a_command_waits_for_the_placement_of_its_database_for_a_limited_time() {
-    let mut node = Node::serving();
-    node.session.origin = Origin::Gateway(GatewaySession::default());
-    node.assert_reply(&["SELECT", "1"], "+OK\r\n");
-    node.assert_reply(&["PING"], "+PONG\r\n");
-    assert_eq!(node.reply_to(&["GET", "k"]), None);
-    node.session.retrying_since_ms -= Config::default().gateway_hold_ms();
-    let error =
-        "-CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status\r\n";
-    node.assert_reply(&["GET", "k"], error);
 }
 
 #[test]

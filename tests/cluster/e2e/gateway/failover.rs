@@ -95,29 +95,16 @@ fn interrupt_under_load(cluster: &mut Cluster, victim: usize, interrupt: impl Fn
     });
 }
 
-fn fail_under_load(is_leader: bool, signal: &str) {
-    let (mut cluster, victim) = start_with_victim(is_leader, SHORT_TIMEOUT);
+/// The simulation has the other faults.
+#[test]
+fn the_crash_of_the_leader_costs_only_writes_in_flight() {
+    let (mut cluster, victim) = start_with_victim(true, SHORT_TIMEOUT);
     let id = cluster.id(victim);
     interrupt_under_load(&mut cluster, victim, |cluster| {
-        cluster.signal(victim, signal);
+        cluster.signal(victim, "KILL");
         let has_failed_over = |node: &usize| cluster.has_failed_over(*node, &id);
         cluster.wait("the failover", || survivors(victim).iter().all(has_failed_over));
     });
-}
-
-#[test]
-fn the_crash_of_a_follower_costs_only_writes_in_flight() {
-    fail_under_load(false, "KILL");
-}
-
-#[test]
-fn the_crash_of_the_leader_costs_only_writes_in_flight() {
-    fail_under_load(true, "KILL");
-}
-
-#[test]
-fn a_suspended_leader_costs_only_writes_in_flight() {
-    fail_under_load(true, "STOP");
 }
 
 /// Without replicas, the slots of the node have no owner until it has loaded its snapshot.

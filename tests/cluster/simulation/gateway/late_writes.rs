@@ -68,10 +68,7 @@ pub fn an_abandoned_invalidation_waits_for_the_lease(seed: u64) {
     let gateway = scenario.survivors[0];
     let tag = scenario.tag_of(gateway);
     scenario.check_tagged(&tag, "MSETNX @a 1 @b 1 @c 1", &["1"]);
-    for other in scenario.world.all_except(&[gateway]) {
-        scenario.world.freeze(other, 2 * NODE_TIMEOUT_MS);
-    }
-    scenario.world.wait(SETTLE_MS, "the lease ends", |world| !world.hosts[gateway].is_leased());
+    scenario.end_lease(2 * NODE_TIMEOUT_MS);
     scenario.abandon(gateway, &tag, &["DEL @a", "PING\nSET @b 2", "INCR @c"]);
     scenario.world.settle(SETTLE_MS);
     scenario.world.pass(DELIVERY_MS);

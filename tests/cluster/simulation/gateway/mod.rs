@@ -4,6 +4,7 @@
 //! - `dead_gateway`: the node of the clients' gateway fails.
 //! - `dead_owner`: the owner of their keys fails, or is only busy.
 //! - `dead_replica`: the replica of their keys fails.
+//! - `no_lease`: the node of their gateway lacks its lease.
 //! - `late_writes`: the order of writes that have waited, and abandoned invalidations.
 //! - `history`: the history checker for cache clients.
 //! - `keyspace_events`: a subscriber gets the events of all nodes.
@@ -16,6 +17,7 @@ mod dead_replica;
 mod history;
 mod keyspace_events;
 mod late_writes;
+mod no_lease;
 mod random;
 
 use std::task::Poll;
@@ -32,6 +34,7 @@ pub use dead_replica::*;
 pub use history::*;
 pub use keyspace_events::*;
 pub use late_writes::*;
+pub use no_lease::*;
 pub use random::*;
 
 /// The reply that stands for a connection which the gateway has closed.
