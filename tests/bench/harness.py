@@ -101,15 +101,16 @@ class Server:
 
 @contextlib.contextmanager
 def larder_cluster(program, *flags):
-    """Three nodes that serve all slots when the `with` block begins. Each has a `gateway_port`."""
+    """Three nodes that serve all slots when the `with` block begins. Each has a `gateway_port` and a `metrics_port`."""
     cluster_ports = [reserve_port() for _ in range(3)]
-    formation = ["--cluster-seeds", f"127.0.0.1:{cluster_ports[0]}", "--cluster-bootstrap-expect", 3]
+    formation = ["--cluster-seeds", " ".join(f"127.0.0.1:{port}" for port in cluster_ports), "--cluster-bootstrap-expect", 3]
     with contextlib.ExitStack() as stack:
         nodes = []
         for cluster_port in cluster_ports:
-            gateway_port = reserve_port()
-            node = Server(program, "--cluster-port", cluster_port, "--gateway-port", gateway_port, *formation, *flags)
-            node.gateway_port = gateway_port
+            gateway_port, metrics_port = reserve_port(), reserve_port()
+            ports = ["--cluster-port", cluster_port, "--gateway-port", gateway_port, "--metrics-port", metrics_port]
+            node = Server(program, *ports, *formation, *flags)
+            node.gateway_port, node.metrics_port = gateway_port, metrics_port
             nodes.append(stack.enter_context(node))
         for node in nodes:
             subprocess.run([program, "cluster", "wait", "-p", str(node.port), "--size", "3"], stdout=subprocess.DEVNULL, check=True)

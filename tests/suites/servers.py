@@ -39,7 +39,11 @@ def enter_namespace():
         os.environ["LARDER_TEST_IN_NAMESPACE"] = "yes"
         os.execvp("unshare", ["unshare", "--user", "--map-root-user", "--net", sys.executable, *sys.argv])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    # The servers end with this process, also if it is terminated.
+    exit_at_sigterm()
+
+
+def exit_at_sigterm():
+    """Lets the servers end with this process, also if it is terminated."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 
 
