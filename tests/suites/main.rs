@@ -1,6 +1,6 @@
 //! Parts of the test suites of two applications, on one server and in a cluster. `tests/suites/run` runs them whole.
-//! Also a job queue while nodes crash, and two tests of GUARD: cache frameworks gain by it, and whole applications
-//! take no harm.
+//! Also a job queue, whole applications and HAProxy while nodes fail, and two tests of GUARD: cache frameworks gain
+//! by it, and whole applications take no harm.
 //!
 //! `.ci/run` installs the suites, the frameworks and the applications.
 
@@ -105,5 +105,37 @@ fn guard_does_not_harm_applications_through_the_gateway() {
 fn guard_does_not_harm_applications_after_a_pause() {
     for kind in ["node", "gateway"] {
         run_applications(kind, &[]);
+    }
+}
+
+#[test]
+fn haproxy_closes_only_the_connections_of_failed_nodes() {
+    if tool::is_installed("haproxy", &["-v"]) {
+        succeed(&in_repository("tests/suites/haproxy").display().to_string(), &[LARDER]);
+    }
+}
+
+/// Runs the applications through failures of nodes. The runner judges the results.
+fn run_failures(options: &[&str]) {
+    let runner = &in_repository("tests/suites/applications/failures").display().to_string();
+    if tool::is_installed(runner, &["--is-installed"]) {
+        succeed(runner, &[options, &["--larder", LARDER]].concat());
+    }
+}
+
+#[test]
+fn applications_survive_a_crash_and_a_freeze() {
+    for (fault, victim) in [("kill -9", "leader"), ("SIGSTOP", "follower")] {
+        run_failures(&["--fault", fault, "--victim", victim, "--database", "victim", "--no-control"]);
+    }
+}
+
+#[test]
+#[ignore = "nightly: it has ten failovers, each with new applications"]
+fn applications_fare_no_worse_than_with_sentinel() {
+    if has_redis() {
+        for fault in ["kill -9", "SIGSTOP"] {
+            run_failures(&["--fault", fault]);
+        }
     }
 }

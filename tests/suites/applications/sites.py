@@ -3,13 +3,18 @@
 An action is a function that returns what a new visitor has seen. That outcome has no random part.
 """
 
+import contextlib
 import dataclasses
 import html
 import http.cookiejar
 import json
+import os
 import pathlib
 import re
 import secrets
+import signal
+import subprocess
+import sys
 import time
 import typing
 import urllib.error
@@ -26,6 +31,8 @@ PYTHON = INSTALLED / "venv/bin/python"
 WIKI = INSTALLED / "usr/share/mediawiki"
 WIKI_USER, WIKI_PASSWORD = "Visitor", "a password of the test suite"
 WIKI_SETTINGS = ["env", f"MW_CONFIG_FILE={HERE}/wiki.php", f"WIKI_INSTALLED={INSTALLED}"]
+# The installed wiki has a template with this text for each of these numbers.
+PAGES, OLD_TEXT = range(1, 17), "old-text"
 TOKENS_PORT, SESSIONS_PORT, TASKS_PORT, WIKI_PORT = range(8001, 8005)
 PARALLEL_CALLS = 4
 TOKEN_SECONDS = 3600
@@ -90,6 +97,19 @@ def lives_until(key, end):
     seconds = int(Client(servers.PORT).call("TTL", key)[1:])
     # TTL is rounded.
     return time.time() + seconds + 1 >= end
+
+
+@contextlib.contextmanager
+def process(command, environment, **streams):
+    log = sys.stderr if "LARDER_TEST_LOGS" in os.environ else subprocess.DEVNULL
+    streams = {"stdout": log, "stderr": log, **streams}
+    # A session of its own, so that its workers end with it.
+    with subprocess.Popen(map(str, command), env=environment, text=True, start_new_session=True, **streams) as child:
+        try:
+            yield child
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(child.pid, signal.SIGKILL)
 
 
 def flask_server(module, port, *flags):
@@ -212,7 +232,7 @@ SITES = {
     ),
     "MediaWiki": Site(
         WIKI_PORT,
-        [[*WIKI_SETTINGS, *php_server(WIKI_PORT, "-t", WIKI)]],
+        [[*WIKI_SETTINGS, f"REDIS_PORT={servers.PORT}", "WIKI_TIMEOUT=60", *php_server(WIKI_PORT, "-t", WIKI)]],
         [
             Action("the front page", front_page, {"status": 200, "url": "/index.php/Main_Page", "text": True}),
             Action("a login and an edit", login_and_edit, {"url": "/index.php/Sandbox", "logged in": True, "new text": True}),
