@@ -39,13 +39,14 @@ def dots(title, waits):
 
 def draw(results, caption):
     """`results` has the rounds of each scenario."""
-    reads = {name: sum(one.read_errors() for one in rounds) for name, rounds in results.items()}
-    writes = {name: sum(one.write_errors() for one in rounds) for name, rounds in results.items()}
+    reads = {name: sum(one.errors("readers") for one in rounds) for name, rounds in results.items()}
+    writes = {name: sum(one.errors("writers") for one in rounds) for name, rounds in results.items()}
     highest = max(1, *reads.values(), *writes.values())
     height = TOP + ROW_STEP * len(results) + 56
     parts = [text(LEFT, middle(row) + 4, name) for row, name in enumerate(results)]
     parts += bars(READS_LEFT, "Failed reads", reads, highest)
     parts += bars(WRITES_LEFT, "Failed writes", writes, highest)
-    parts += dots("Longest wait for a read, by round", {name: [one.read_wait() for one in rounds] for name, rounds in results.items()})
+    waits = {name: [one.longest_wait("workers") for one in rounds] for name, rounds in results.items()}
+    parts += dots("Longest pause of a worker, by round", waits)
     parts.append(text(LEFT, height - 14, escape(caption)))
     return document(WIDTH, height, parts)
