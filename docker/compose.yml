@@ -1,7 +1,7 @@
 # A cluster of caches that scales by one number, for Docker Compose 2 and docker-compose 1.29:
 #
 #     docker/build                                        the image, where none can be pulled (else: built from sources)
-#     docker compose -f docker/compose.yml up -d          three nodes, and a gateway to them at 127.0.0.1:6380
+#     docker compose -f docker/compose.yml up -d          three nodes, and HAProxy before them at 127.0.0.1:6380
 #     docker compose -f docker/compose.yml up -d --scale larder=8
 #     docker/upgrade                                      after a new image or a changed variable: `up -d` would stop
 #                                                         all nodes together, and lose all keys
@@ -24,6 +24,7 @@ x-node: &node
   mem_limit: ${LARDER_MEMORY:-512m}
   cpus: ${LARDER_CPUS:-1}
   # The image has its own health check: a node is healthy when it has its share of the keys, and serves.
+  # Docker restarts a crashed node after 100 ms, and waits longer only if it keeps crashing.
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
@@ -59,15 +60,22 @@ services:
     environment: *environment
 
   # The one stable address for clients on the host. Only one container can publish a port, and the nodes above come and go.
-  # This node holds no keys, and forwards each request to the owner.
-  gateway:
-    <<: *node
+  haproxy:
+    image: ${HAPROXY_IMAGE:-haproxy:2.6}
+    command: [haproxy, -W, -db, -f, /usr/local/etc/haproxy/haproxy.cfg]
     depends_on: [larder]
     environment:
-      <<: *environment
-      LARDER_CLUSTER_WEIGHT: 0
-      LARDER_NODE_NAME: gateway
+      # A quarter of LARDER_CLUSTER_NODE_TIMEOUT.
+      HAPROXY_CHECK_TIMEOUT: ${HAPROXY_CHECK_TIMEOUT:-500ms}
+    volumes: ["./haproxy:/usr/local/etc/haproxy:ro"]
     ports: ["${GATEWAY_ADDRESS:-127.0.0.1:6380}:6380"]
+    # The image's own signal would wait for all clients to leave.
+    stop_signal: SIGTERM
+    restart: unless-stopped
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    networks: [larder]
 
   prometheus:
     image: prom/prometheus:v2.53.4

@@ -17,7 +17,7 @@ rule_files:
 scrape_configs:
   - job_name: larder
     dns_sd_configs:
-      - names: [larder, gateway]
+      - names: [larder]
         type: A
         # The parameter metrics-port.
         port: 9121

@@ -298,7 +298,7 @@ impl<'e> Project<'e> {
         finished
     }
 
-    /// Runs `up` with this number of nodes, and without the service `gateway`.
+    /// Runs `up` with this number of nodes, and without the service `haproxy`.
     #[track_caller]
     pub fn scale(&self, nodes: usize) {
         self.compose(&["up", "-d", "--no-build", "--scale", &format!("larder={nodes}"), "larder"]);

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Longest run of a block. One of them replaces three containers, which takes minutes on a busy machine.
 const BLOCK_LIMIT: Duration = Duration::from_secs(420);
+/// The image with the HAProxy of this machine.
+const HAPROXY_IMAGE: &str = "haproxy-under-test";
 
 /// Runs a block of commands, with the image and the project of this test.
 fn run(engine: &Engine, block: &str) -> Finished {
@@ -18,6 +20,7 @@ fn run(engine: &Engine, block: &str) -> Finished {
     let mut command = Command::new("bash");
     command.args(["-exc", &block.replace("docker compose", &compose)]).current_dir(in_repository(""));
     command.env("LARDER_IMAGE", IMAGE).env("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS);
+    command.env("HAPROXY_IMAGE", HAPROXY_IMAGE).env("HAPROXY_CHECK_TIMEOUT", PATIENT_TIMEOUT_MS);
     command.env("COMPOSE_PROJECT_NAME", format!("larder-test-{}", std::process::id()));
     let mut command = engine.at(command);
     // A shell would keep these from the first block.
@@ -28,10 +31,12 @@ fn run(engine: &Engine, block: &str) -> Finished {
 
 #[test]
 fn its_commands_work() {
-    if !tool::is_installed("redis-cli", &["--version"]) {
+    if !tool::is_installed("redis-cli", &["--version"]) || !tool::is_installed("haproxy", &["-v"]) {
         return;
     }
     with_engine("readme::its_commands_work", |engine| {
+        let made = run(engine, &format!("tests/ops/containers/haproxy-image {HAPROXY_IMAGE}"));
+        assert!(made.status.success(), "{}", made.all());
         let page = pages::read("docs/guides/compose.md");
         let mut printed = String::new();
         let mut failed = None;
@@ -44,8 +49,7 @@ fn its_commands_work() {
             printed.push_str(&finished.stdout);
         }
         assert_eq!(failed, None, "{printed}");
-        for part in
-            ["6 nodes serve all slots", "health   ok", "replacing the gateway", "3 nodes serve", "OK\n"]
+        for part in ["5 nodes serve all slots", "health   ok", "nodes are replaced", "3 nodes serve", "OK\n"]
         {
             assert!(printed.contains(part), "no {part:?} in\n{printed}");
         }
