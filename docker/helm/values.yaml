@@ -30,6 +30,10 @@ config:
   # Seconds for which the first pods wait for the last ones, after all have been stopped.
   cluster-restart-grace: 300
 
+# Seconds without an answer after which a node is killed and restarted. Only that closes the connections of its clients.
+# Keep it above cluster-node-timeout. Raise it if the keys have no replicas, because a killed node starts empty.
+restartFrozenAfter: 5
+
 # Prefix rules, as the arguments of PREFIX SET. For example: ["session: EVICT no"]
 rules: []
 

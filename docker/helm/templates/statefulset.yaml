@@ -89,15 +89,18 @@ spec:
           # This probe ignores the state of the cluster, because a restart does not bring a quorum back.
           livenessProbe:
             httpGet: {path: /healthz, port: metrics, scheme: {{ $scheme }}}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+            periodSeconds: 1
+            timeoutSeconds: 1
+            failureThreshold: {{ .Values.restartFrozenAfter }}
+            # A frozen process cannot drain.
+            terminationGracePeriodSeconds: 1
           # A new pod is ready when it has its share of the keys. An update replaces the next pod only then.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics, scheme: {{ $scheme }}}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 2
+            periodSeconds: 1
+            timeoutSeconds: 1
+            # During an election no pod may be ready, and that must not empty the Services.
+            failureThreshold: 3
           lifecycle:
             # The pod leaves the Services while it still serves, so that no new client finds a closed port.
             preStop:

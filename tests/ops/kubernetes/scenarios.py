@@ -26,6 +26,7 @@ COMMON_VALUES = {
     "image": {"repository": "larder", "tag": "test"},
     "resources": {"requests": {"cpu": "100m"}},
     "config": {"cluster-node-timeout": 10_000, "logformat": "text"},
+    "restartFrozenAfter": 15,
 }
 
 
@@ -91,6 +92,10 @@ class Release:
     def scale(self, count):
         self.upgrade(f"replicas={count}")
         self.wait_for_pods(count)
+
+    def freeze_last_pod(self):
+        container = self.pods()[-1]["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
+        run("ctr", "--namespace", "k8s.io", "tasks", "kill", "--signal", "SIGSTOP", container)
 
     def contents(self):
         client = self.connect()
@@ -186,6 +191,10 @@ def scaling():
         with release.step_with_writes(f"scale to {count}"):
             release.scale(count)
     assert [pod["metadata"]["uid"] for pod in release.pods()] == first_pods, "scaling has replaced pods"
+    with release.step("freeze a node"):
+        release.freeze_last_pod()
+        wait("the node restarts", lambda: any(pod["status"]["containerStatuses"][0]["restartCount"] for pod in release.pods()))
+        release.wait_for_pods(3)
     with release.step("scale to 0 and to 3"):
         release.scale(0)
         release.scale(3)
