@@ -194,6 +194,8 @@ pub struct GatewaySession {
     /// Slot whose keys the gateway watches on another node.
     pub remote_watched_slot: Option<Slot>,
     pub forwarded_writes: Option<ForwardedWrites>,
+    /// Monotonic time of the last PING.
+    pub pinged_ms: Option<u64>,
 }
 
 /// The reads from the flash tier for a client's next requests.

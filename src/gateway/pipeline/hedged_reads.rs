@@ -33,6 +33,7 @@ use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::{Member, SlotTable};
 use larder_command::core::link::Refusal;
+use larder_command::core::session::{GatewaySession, Origin, Session};
 use larder_command::dispatch::route::may_read_copy;
 use larder_config::choices::WriteAcks;
 use larder_hub::clients::flag;
@@ -40,6 +41,8 @@ use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::witnesses::{Audience, Statements};
 use larder_resp::reply::Proto;
 
+/// Time for which a PING stands for the question whether the whole service works.
+const PING_LASTS_MS: u64 = 500;
 /// Time between two checks of a hedged read that waits.
 const CHECK: Duration = Duration::from_millis(GATEWAY_RETRY_MS);
 
@@ -130,6 +133,7 @@ fn route<'a>(
     let is_ordinary =
         kind == RequestKind::Ordinary && part.requests == 1 && !context.session.client.has(flag::TRACKING);
     let is_possible = is_ordinary
+        && !follows_ping(context.session, part)
         && part.moved_to.is_none()
         && context.worker.state.config().cluster_write_acks != WriteAcks::None
         && view.table.in_sync(slot.number()).next().is_some()
@@ -282,4 +286,15 @@ impl HedgedRead {
         }
         None
     }
+}
+
+/// Whether the client has sent PING just before this read, and so must not get half a service.
+///
+/// WordPress does that for each page, and dies at the first timeout. With answers from replicas it would commit an edit, die in
+/// a held write, and never send its invalidation. Without them it stops before its commit, as it does with Redis.
+fn follows_ping(session: &Session, part: &RequestPart) -> bool {
+    let Origin::Gateway(GatewaySession { pinged_ms: Some(pinged_ms), .. }) = session.origin else {
+        return false;
+    };
+    part.held_since_ms.or(part.tried_ms).is_some_and(|began_ms| began_ms < pinged_ms + PING_LASTS_MS)
 }

@@ -67,6 +67,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::too_many_abandoned_invalidations_cause_misses_and_no_old_values, 2),
     script!(gateway::requests_wait_until_their_node_has_a_lease_again, 4),
     script!(gateway::requests_fail_at_once_while_an_outage_outlasts_the_hold, 2),
+    script!(gateway::no_replica_answers_a_client_that_has_just_sent_ping, 4),
     script!(gateway::impatient_clients_never_read_an_old_value, 24),
     script!(isolation::a_total_partition_causes_no_failover, 32),
     script!(isolation::a_frozen_node_keeps_its_keys, 8),

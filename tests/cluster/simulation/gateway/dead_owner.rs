@@ -228,3 +228,18 @@ pub fn a_replica_answers_for_a_failed_primary_but_not_for_a_busy_one(seed: u64) 
     scenario.check(&mut client, &format!("SMEMBERS {key}"), &[r#"["member"]"#]);
     assert_eq!(replica_reads(), 1);
 }
+
+pub fn no_replica_answers_a_client_that_has_just_sent_ping(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let key = scenario.tag_of(scenario.victim);
+    let mut pooled = scenario.connect(scenario.survivors[0]);
+    scenario.check(&mut pooled, &format!("PING\nSETNX {key} 1"), &["PONG", "1"]);
+    scenario.world.pass(NODE_TIMEOUT_MS);
+    scenario.fail();
+    let mut page = scenario.connect(scenario.survivors[0]);
+    scenario.check(&mut page, &format!("PING\nGET {key}"), &["PONG"]);
+    pooled.send(&format!("GET {key}"));
+    scenario.world.pass(NODE_TIMEOUT_MS / 2);
+    assert!(pooled.poll_reply().is_ready() && page.poll_reply().is_pending());
+    assert_eq!(scenario.reply(&mut page), r#""1""#);
+}
