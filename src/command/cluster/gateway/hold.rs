@@ -73,12 +73,12 @@ impl Hold {
                     "is down"
                 } else if member.id != view.node_id {
                     "is unreachable or has no lease"
+                } else if !hub.cluster.router.has_lasting_lease(hub.clock.boot_ns()) {
+                    "has no lease"
                 } else if self.target.slot().is_some_and(|slot| hub.replication.is_unresponsive(slot)) {
                     "cannot reach its replica"
-                } else if hub.cluster.router.has_lasting_lease(hub.clock.boot_ns()) {
-                    "has paused it"
                 } else {
-                    "has no lease"
+                    "has paused it"
                 };
                 format!("node {}, which {state}", member.name)
             }

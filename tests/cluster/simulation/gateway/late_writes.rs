@@ -145,11 +145,11 @@ pub fn too_many_abandoned_invalidations_cause_misses_and_no_old_values(seed: u64
     scenario.check_tagged(&tag, "MSETNX @deleted 1 @neighbour 1", &["1"]);
     scenario.fail();
     let long = format!("DEL @{}", "k".repeat(60_000));
-    let mut flood = vec![long.as_str(); GATEWAY_ABANDONED_BYTES / long.len()];
     let short = ["DEL @"; 200].join("\n");
-    flood.push(&short);
-    scenario.abandon(scenario.survivors[0], &filler, &flood);
-    scenario.world.pass(DELIVERY_MS);
+    for flood in [vec![long.as_str(); GATEWAY_ABANDONED_BYTES / long.len()], vec![&short]] {
+        scenario.abandon(scenario.survivors[0], &filler, &flood);
+        scenario.world.pass(DELIVERY_MS);
+    }
     scenario.abandon(scenario.survivors[0], &tag, &["DEL @deleted"]);
     scenario.wait_for_failover();
     scenario.wait_for_return();
