@@ -188,6 +188,9 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     let changes_all_keys =
         transaction.queue.iter().any(|(command, _)| route::changes_all_slots(command, cx.session.db));
     locks::recheck_ownership(cx, changes_all_keys)?;
+    for (command, args) in &transaction.queue {
+        write_order::check_late(cx, command.spec, &args.as_args())?;
+    }
     if cx.worker.has_flash {
         cold_values::promote(cx, transaction.queue.iter().map(|(command, args)| (*command, args.as_args())))?;
     }

@@ -78,6 +78,8 @@ pub(crate) struct RequestPart {
     pub redirects: u32,
     /// The owner has refused it as [late](larder_command::core::link::Refusal::Late).
     pub is_late: bool,
+    /// All earlier requests of its client were done when it arrived.
+    pub is_first: bool,
     /// Present if it may write.
     pub stamp: Option<Stamp>,
     /// Monotonic time of the last attempt to send or run it.
@@ -112,6 +114,7 @@ impl RequestPart {
             may_have_written: false,
             redirects: 0,
             is_late: false,
+            is_first: false,
             stamp: None,
             tried_ms: None,
             held_since_ms: None,

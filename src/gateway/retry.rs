@@ -18,10 +18,12 @@ use larder_command::cluster::gateway::Hold;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::keys::for_each_key;
 use larder_command::core::link::Refusal;
+use larder_command::core::registry::Command;
 use larder_command::core::spec::key_spec::ACCESS;
 use larder_config::choices::WriteAcks;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
+use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Proto;
 
@@ -115,13 +117,20 @@ pub(crate) fn refuse(part: &RequestPart, error: &Error) -> Result<PartState, Mus
 /// The error for a part whose user has lost a permission during the wait. The other node cannot check that, because a link
 /// has no user.
 pub(crate) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Option<Error> {
-    let WorkerLocal { hub, state, .. } = &*context.worker;
-    if acl::check::is_unrestricted(state, context.session) {
+    if acl::check::is_unrestricted(&context.worker.state, context.session) {
         return None;
     }
-    part.find_in_commands(|command, args| {
-        acl::check::check(hub, state, context.session, AclRequest::top_level(command, args)).err()
-    })
+    part.find_in_commands(|command, args| denial_of(context, command, args))
+}
+
+/// As [`denial`], for one request.
+pub(crate) fn denial_of(
+    context: &mut GatewayContext<'_>,
+    command: &'static Command,
+    args: Args<'_>,
+) -> Option<Error> {
+    let WorkerLocal { hub, state, .. } = &*context.worker;
+    acl::check::check(hub, state, context.session, AclRequest::top_level(command, args)).err()
 }
 
 /// As [`Hold::check`], and counts the error.

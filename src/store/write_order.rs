@@ -15,6 +15,8 @@ use crate::local_slot::LocalSlot;
 
 /// Writes that a shard remembers, in 32 bytes each.
 pub const REMEMBERED_WRITES: usize = 2048;
+/// Groups of keys for which a shard keeps the times of forgotten writes, in 16 bytes each.
+const HASH_GROUPS: usize = 256;
 /// Arrivals that are at most this far apart have no order. It allows one stamp for many writes, and for the latency of a link.
 pub const PRECISION_MS: i64 = 10;
 /// Time that a change may take to reach a replica. Without it, each write in flight at a crash would seem to be overtaken.
@@ -23,13 +25,15 @@ const REPLICATION_DELAY_MS: i64 = 500;
 /// The way in which a write has waited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Wait {
-    /// This is its first attempt.
+    /// It runs like any other write.
     #[default]
     None,
-    /// It is sent again without a failure, as during a migration.
+    /// It is sent again without a failure, as during a migration. All earlier requests of its client were done when it arrived.
     Delayed,
-    /// It was held during an outage.
+    /// The same, but it was held during an outage.
     Held,
+    /// It was held behind earlier requests of its client. It cannot be skipped, because that would place it before them.
+    Queued,
     /// It is an invalidation whose client has left.
     Abandoned,
     /// It is a deletion in place of an abandoned invalidation that cannot run. So it may only evict its keys.
@@ -53,7 +57,8 @@ pub struct Arrival {
     /// By the clock of that node, wrapping. So no error of an estimate can reorder the writes of one connection.
     pub gateway_ms: u32,
     pub estimated_ms: i64,
-    /// The write has certainly arrived by this time, also if the clocks run at different rates.
+    /// The write has arrived by this time. It allows for a stall of the gateway if the write is abandoned, and otherwise for
+    /// clocks that run at different rates.
     pub latest_ms: i64,
     pub wait: Wait,
 }
@@ -70,6 +75,8 @@ pub enum Effect {
     Created,
     /// It has changed a part of the value.
     Edited,
+    /// It has changed only the TTL.
+    Touched,
 }
 
 impl Effect {
@@ -90,7 +97,7 @@ pub enum Later {
     },
     /// A flush or purge may have covered the key.
     Purged,
-    /// The slot has had such writes, whose keys are not known.
+    /// The key may have had such writes, which are not remembered.
     Forgotten {
         has_deletion: bool,
     },
@@ -120,24 +127,27 @@ pub enum Fate {
     EvictIfCreated,
 }
 
-/// The table. `is_cache` is true in database 0. The other databases have queues, whose loss is more than a miss.
+/// The table. `is_cache` is true in database 0. In the other databases, a mere doubt costs no acknowledged write.
 pub fn fate(wait: Wait, kind: WriteKind, later: Later, is_cache: bool) -> Fate {
     use Effect::{Deleted, FoundMissing, Overwritten};
     use Later::{Forgotten, Mixed, Nothing, Purged, Replaced};
+    use Wait::{Delayed, Held, Queued};
     use WriteKind::{Other, Overwrite};
     if wait.is_abandoned() {
         return match later {
             Nothing if wait == Wait::Abandoned => Fate::Run,
             Replaced(_) => Fate::Skip,
-            Mixed { .. } if !is_cache => Fate::Skip,
             Nothing | Mixed { .. } | Purged | Forgotten { .. } => Fate::Evict,
         };
     }
     // The client still waits, so any order is linearizable. But a fill must not outlive a later deletion.
     match (wait, kind, later) {
-        (Wait::Delayed | Wait::Held, Overwrite, Replaced(Overwritten | Deleted | FoundMissing)) => Fate::Skip,
-        (Wait::Held, Overwrite, Purged) | (Wait::Held, Other, Replaced(FoundMissing)) => Fate::EvictIfCreated,
-        (Wait::Held, Overwrite, Mixed { has_deletion: true } | Forgotten { has_deletion: true })
+        (Delayed | Held, Overwrite, Replaced(Overwritten | Deleted | FoundMissing)) => Fate::Skip,
+        (Queued, Overwrite, Replaced(Deleted | FoundMissing)) => Fate::EvictAfterwards,
+        (Held | Queued, Overwrite, Purged) | (Held | Queued, Other, Replaced(FoundMissing)) => {
+            Fate::EvictIfCreated
+        }
+        (Held | Queued, Overwrite, Mixed { has_deletion: true } | Forgotten { has_deletion: true })
             if is_cache =>
         {
             Fate::EvictAfterwards
@@ -173,8 +183,10 @@ impl Write {
             self.arrived_ms() - other.estimated_ms
         };
         if ahead_ms > PRECISION_MS {
-            // A wrong estimate must not let an acknowledged write lose against one that was complete before it began.
-            return (other.wait.is_abandoned() || self.ran_ms > other.latest_ms).then_some(true);
+            // An abandoned write yields only to a later arrival. For one that will get OK, it is enough that the other was not
+            // complete before it began, and no error of an estimate can falsify that.
+            let time_ms = if other.wait.is_abandoned() { self.arrived_ms() } else { self.ran_ms };
+            return (time_ms > other.latest_ms).then_some(true);
         }
         // A client may write again right after it has left. But a gateway delivers its abandoned writes in order.
         let may_be_successor = other.wait.is_abandoned() && !(self.is_abandoned && has_same_gateway);
@@ -182,56 +194,66 @@ impl Write {
     }
 }
 
-/// The latest arrivals among the writes of a slot.
+/// The latest arrivals among the forgotten writes of some keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct SlotTimes {
-    any_ms: i64,
-    forgotten_ms: i64,
-    forgotten_deletion_ms: i64,
+struct ForgottenTimes {
+    write_ms: i64,
+    deletion_ms: i64,
 }
 
-const NEVER: SlotTimes =
-    SlotTimes { any_ms: i64::MIN, forgotten_ms: i64::MIN, forgotten_deletion_ms: i64::MIN };
+const NEVER: ForgottenTimes = ForgottenTimes { write_ms: i64::MIN, deletion_ms: i64::MIN };
 
 /// The latest writes of a shard, in the order in which they have run. It allocates nothing before the first one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WriteHistory {
     writes: VecDeque<Write>,
     writes_max: usize,
-    /// By [`LocalSlot`].
-    slots: Vec<SlotTimes>,
+    /// A forgotten write leaves its time with its slot and with its hash. Each rules out most other keys where the other
+    /// does not: after a failover, and in a database.
+    by_slot: Vec<ForgottenTimes>,
+    by_hash: Vec<ForgottenTimes>,
+    /// For each slot, the latest time at which another owner may have written it.
+    replicated_ms: Vec<i64>,
     slot_count: usize,
     purged_ms: i64,
+    /// The latest arrival. It spares the search while a single link works off its backlog.
+    latest_ms: i64,
 }
 
 impl WriteHistory {
     /// An empty history for a shard with `slot_count` slots.
     pub fn new(writes_max: usize, slot_count: usize) -> Self {
-        Self { writes: VecDeque::new(), writes_max, slots: Vec::new(), slot_count, purged_ms: i64::MIN }
-    }
-
-    #[inline]
-    fn times_mut(&mut self, index: usize) -> &mut SlotTimes {
-        if self.slots.is_empty() {
-            self.slots = vec![NEVER; self.slot_count];
+        Self {
+            writes: VecDeque::new(),
+            writes_max,
+            by_slot: Vec::new(),
+            by_hash: Vec::new(),
+            replicated_ms: Vec::new(),
+            slot_count,
+            purged_ms: i64::MIN,
+            latest_ms: i64::MIN,
         }
-        &mut self.slots[index]
     }
 
-    fn times(&self, slot: LocalSlot) -> SlotTimes {
-        self.slots.get(slot.index()).copied().unwrap_or(NEVER)
+    /// The latest arrivals among the writes that may have been of this key, and are not remembered.
+    fn forgotten(&self, key: KeyHash) -> ForgottenTimes {
+        let of_slot = self.by_slot.get(key.slot.index()).unwrap_or(&NEVER);
+        let of_hash = self.by_hash.get(key.hash as usize % HASH_GROUPS).unwrap_or(&NEVER);
+        let replicated_ms = self.replicated_ms.get(key.slot.index()).copied().unwrap_or(i64::MIN);
+        ForgottenTimes {
+            write_ms: of_slot.write_ms.min(of_hash.write_ms).max(replicated_ms),
+            deletion_ms: of_slot.deletion_ms.min(of_hash.deletion_ms).max(replicated_ms),
+        }
     }
 
-    /// Records a write that runs now. It has no `effect` if it leaves the value as it is.
+    /// Records a write that runs now.
     #[inline]
-    pub fn record(&mut self, key: KeyHash, effect: Option<Effect>, arrival: &Arrival, now_ms: i64) {
-        let times = self.times_mut(key.slot.index());
-        times.any_ms = times.any_ms.max(arrival.estimated_ms);
-        let Some(effect) = effect else { return };
+    pub fn record(&mut self, key: KeyHash, effect: Effect, arrival: &Arrival, now_ms: i64) {
+        self.latest_ms = self.latest_ms.max(arrival.estimated_ms);
         if self.writes.len() == self.writes_max
             && let Some(oldest) = self.writes.pop_front()
         {
-            self.forget(oldest.slot.into(), oldest.arrived_ms(), oldest.effect.is_deletion());
+            self.forget(oldest);
         }
         self.writes.push_back(Write {
             hash: key.hash,
@@ -246,18 +268,26 @@ impl WriteHistory {
     }
 
     #[inline]
-    fn forget(&mut self, slot_index: usize, arrived_ms: i64, is_deletion: bool) {
-        let times = self.times_mut(slot_index);
-        times.forgotten_ms = times.forgotten_ms.max(arrived_ms);
-        if is_deletion {
-            times.forgotten_deletion_ms = times.forgotten_deletion_ms.max(arrived_ms);
+    fn forget(&mut self, write: Write) {
+        if self.by_slot.is_empty() {
+            self.by_slot = vec![NEVER; self.slot_count];
+            self.by_hash = vec![NEVER; HASH_GROUPS];
+        }
+        for times in
+            [&mut self.by_slot[usize::from(write.slot)], &mut self.by_hash[write.hash as usize % HASH_GROUPS]]
+        {
+            times.write_ms = times.write_ms.max(write.arrived_ms());
+            if write.effect.is_deletion() {
+                times.deletion_ms = times.deletion_ms.max(write.arrived_ms());
+            }
         }
     }
 
     /// Records that changes of a slot arrive from its primary. This node may become the next owner, without their history.
     #[inline]
     pub fn record_replicated(&mut self, slot: LocalSlot, now_ms: i64) {
-        self.forget(slot.index(), now_ms - REPLICATION_DELAY_MS, true);
+        self.replicated_ms.resize(self.slot_count, i64::MIN);
+        self.replicated_ms[slot.index()] = now_ms - REPLICATION_DELAY_MS;
     }
 
     /// Records a flush or purge.
@@ -265,26 +295,39 @@ impl WriteHistory {
         self.purged_ms = self.purged_ms.max(arrival.estimated_ms);
     }
 
-    /// Whether a write to the slot has run that has arrived after this time.
-    pub fn has_write_after(&self, slot: LocalSlot, time_ms: i64) -> bool {
-        let times = self.times(slot);
-        times.any_ms.max(times.forgotten_ms).max(self.purged_ms) > time_ms + PRECISION_MS
+    /// The writes of a key that have run since a time, newest first. This visits all remembered writes of that period.
+    fn writes_since(&self, key: KeyHash, time_ms: i64) -> impl Iterator<Item = &Write> {
+        self.writes
+            .iter()
+            .rev()
+            .take_while(move |write| write.ran_ms >= time_ms)
+            .filter(move |write| write.hash == key.hash)
     }
 
-    /// What the writes after an arrival have done to a key. This visits all remembered writes that have run since.
+    /// Whether a write of the key may have run that has arrived after this time.
+    pub fn has_write_after(&self, key: KeyHash, time_ms: i64) -> bool {
+        let after_ms = time_ms + PRECISION_MS;
+        self.forgotten(key).write_ms.max(self.purged_ms) > after_ms
+            || self.latest_ms > after_ms
+                && self.writes_since(key, after_ms).any(|write| write.arrived_ms() > after_ms)
+    }
+
+    /// What the writes after an arrival have done to a key.
     pub fn later(&self, key: KeyHash, arrival: &Arrival) -> Later {
-        let times = self.times(key.slot);
+        let times = self.forgotten(key);
         let after_ms = arrival.estimated_ms + PRECISION_MS;
-        let mut has_deletion = times.forgotten_deletion_ms > after_ms;
+        let mut has_deletion = times.deletion_ms > after_ms;
         let mut has_earlier_part = false;
         let mut is_mixed = false;
-        let since = self.writes.iter().rev().take_while(|write| write.ran_ms >= arrival.estimated_ms);
-        for write in since.filter(|write| write.hash == key.hash) {
+        for write in self.writes_since(key, arrival.estimated_ms) {
             let replaces = match write.effect {
+                Effect::Touched => continue,
                 Effect::Edited => false,
                 // It would have had another result after a write whose client is about to get OK.
                 Effect::Created => arrival.wait.is_abandoned(),
-                Effect::Overwritten | Effect::Deleted | Effect::FoundMissing => true,
+                // The search goes on for a deletion, because the write will run.
+                Effect::Overwritten => arrival.wait != Wait::Queued,
+                Effect::Deleted | Effect::FoundMissing => true,
             };
             match write.is_after(arrival) {
                 Some(false) => has_earlier_part |= write.effect != Effect::FoundMissing,
@@ -299,10 +342,34 @@ impl WriteHistory {
             Later::Mixed { has_deletion }
         } else if self.purged_ms > after_ms {
             Later::Purged
-        } else if times.forgotten_ms > after_ms {
+        } else if times.write_ms > after_ms {
             Later::Forgotten { has_deletion }
         } else {
             Later::Nothing
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forgotten_deletion_casts_doubt_only_on_keys_with_its_slot_and_hash() {
+        let key = |slot, hash| KeyHash { slot: LocalSlot::from_index(slot), hash };
+        let at = |time_ms: i64| Arrival {
+            gateway: 0,
+            gateway_ms: time_ms as u32,
+            estimated_ms: time_ms,
+            latest_ms: time_ms,
+            wait: Wait::Held,
+        };
+        let mut history = WriteHistory::new(1, 2);
+        for _ in 0..2 {
+            history.record(key(0, 1), Effect::Deleted, &at(100), 100);
+        }
+        let later = |key| history.later(key, &at(0));
+        assert_eq!(later(key(0, 1 + HASH_GROUPS as u64)), Later::Forgotten { has_deletion: true });
+        assert_eq!([later(key(0, 2)), later(key(1, 1 + HASH_GROUPS as u64))], [Later::Nothing; 2]);
     }
 }

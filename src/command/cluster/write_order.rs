@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use smallvec::SmallVec;
 use tracing::warn;
 
 use crate::cache::rule_effects::may_evict;
@@ -15,8 +16,8 @@ use crate::core::link::stamp::{LocalStamp, Stamp};
 use crate::core::session::RunMode;
 use crate::core::spec::Spec;
 use crate::core::spec::flags::{READONLY, WRITE};
-use crate::core::spec::rules::MultiRule;
-use larder_base::slot::{Slot, slot_of};
+use crate::dispatch::route;
+use larder_base::slot::slot_of;
 use larder_config::choices::WriteAcks;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -24,31 +25,41 @@ use larder_resp::error::Error;
 use larder_store::index::ScanPosition;
 use larder_store::index::scan::ScanCursor;
 use larder_store::key::Key;
+use larder_store::value::ValueType;
 use larder_store::write_order::{Arrival, Effect, Fate, Later, Wait, WriteKind, fate};
 
-/// Whether the request may be a write that its client has given up before a later write to the slot, whose shard is locked.
+/// Checks, under its locks, that a request cannot be one that its client has given up before a later write of its keys.
+///
+/// # Errors
+/// A link gets a refusal. The request of a client is marked for a retry, before which its connection notices whether it has left.
 #[inline(always)]
-pub(crate) fn is_late(cx: &mut Cx<'_>, slot: Slot) -> bool {
-    if cx.command.spec.has(READONLY) {
-        return false;
+pub(crate) fn check_late(cx: &mut Cx<'_>, spec: &Spec, args: &Args<'_>) -> Result<(), Error> {
+    let Some(stamp) = cx.session.stamp.as_ref().filter(|_| !spec.has(READONLY)) else { return Ok(()) };
+    match stamp.unseen_since(|| cx.worker.mono_ms()) {
+        Some(seen_ms) if could_overtake(cx, spec, *args, seen_ms) => {
+            route::record_refusal(cx.session, cx.slot);
+            cx.must_retry = cx.session.link().is_none();
+            Err(Error::LateWrite)
+        }
+        _ => Ok(()),
     }
-    let seen_ms = cx.session.stamp.as_ref().and_then(|stamp| stamp.unseen_since(|| cx.worker.mono_ms()));
-    seen_ms.is_some_and(|seen_ms| could_overtake(cx, slot, seen_ms))
 }
 
 #[cold]
-fn could_overtake(cx: &mut Cx<'_>, slot: Slot, seen_ms: i64) -> bool {
-    let spec = cx.command.spec;
-    let may_write = spec.has(WRITE) || spec.script.is_some() || spec.multi == MultiRule::Exec;
-    // The wait of a blocked command is no delay, and a purge locks no shard here.
+fn could_overtake(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>, seen_ms: i64) -> bool {
+    // The wait of a blocked command is no delay.
     let is_first_run = cx.session.run_mode == RunMode::Direct && cx.session.queue_ticket.is_none();
-    let shard_map = cx.hub.keyspace.shard_map();
-    may_write
-        && is_first_run
-        && cx
-            .data
-            .guard(shard_map.shard_of(slot))
-            .is_some_and(|shard| shard.history.has_write_after(shard_map.slot_in_shard(slot), seen_ms))
+    let mut could_overtake = false;
+    if is_first_run && (spec.has(WRITE) || spec.script.is_some()) {
+        visit_keys(spec, args, |name| {
+            let key = cx.data.key(name);
+            could_overtake |= cx
+                .data
+                .guard(key.shard)
+                .is_some_and(|shard| shard.history.has_write_after(key.hashed, seen_ms));
+        });
+    }
+    could_overtake
 }
 
 /// The arrival of the running request. That of a cluster client has not waited.
@@ -83,37 +94,45 @@ pub(crate) fn call_in_order(
     args: Args<'_>,
     handler: impl FnOnce(&mut Cx<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let arrival = arrival(cx);
+    let mut arrival = arrival(cx);
     let kind = spec.write_kind(args);
     if arrival.wait != Wait::None {
+        // The next command of a transaction or script must see this write.
+        arrival.wait = match arrival.wait {
+            Wait::Held if cx.data.keeps_locks => Wait::Queued,
+            Wait::Delayed if cx.data.keeps_locks => Wait::None,
+            wait => wait,
+        };
         visit_keys(spec, args, |name| meet_fate(cx, name, kind, &arrival));
         cx.worker.overtaken_keys.sort_unstable();
     }
     let dirty = cx.data.dirty;
     let entries = if spec.kind == WriteKind::Other { count_entries(cx, spec, args) } else { None };
+    let mut missing = SmallVec::<[bool; 16]>::new();
+    if kind == WriteKind::Deletion && args.len() > 2 {
+        visit_keys(spec, args, |name| missing.push(cx.data.find(&cx.data.key(name)).is_none()));
+        missing.reverse();
+    }
     let result = handler(cx);
+    let has_changed = cx.data.dirty != dirty;
     let effect = match kind {
         _ if result.is_err() => None,
-        // A transaction or script may have read the key first, and relies on deleting only what it has seen.
-        WriteKind::Deletion | WriteKind::Overwrite
-            if cx.data.keeps_locks && cx.data.hits.get() + cx.data.misses.get() > 0 =>
-        {
-            Some(Effect::Created)
-        }
-        WriteKind::Deletion if cx.data.dirty == dirty => Some(Effect::FoundMissing),
-        WriteKind::Deletion => Some(Effect::Deleted),
-        _ if cx.data.dirty == dirty => None,
+        WriteKind::Deletion | WriteKind::Overwrite if depends_on_old_value(cx, args) => Some(Effect::Created),
+        WriteKind::Deletion => Some(if has_changed { Effect::Deleted } else { Effect::FoundMissing }),
+        _ if !has_changed => None,
         WriteKind::Overwrite => Some(Effect::Overwritten),
         WriteKind::Other if spec.kind == WriteKind::Overwrite || count_entries(cx, spec, args) > entries => {
             Some(Effect::Created)
         }
         // The remaining idempotent writes change only a TTL.
-        WriteKind::Other => (!(spec.is_idempotent)(args)).then_some(Effect::Edited),
+        WriteKind::Other => Some(if (spec.is_idempotent)(args) { Effect::Touched } else { Effect::Edited }),
     };
     let now_ms = cx.worker.mono_ms().cast_signed();
     visit_keys(spec, args, |name| {
         let key = cx.data.key(name);
-        if !cx.is_overtaken(&key)
+        let was_missing = missing.pop() == Some(true) && effect == Some(Effect::Deleted);
+        if let Some(effect) = if was_missing { Some(Effect::FoundMissing) } else { effect }
+            && !cx.is_overtaken(&key)
             && !cx.worker.late_fills.contains(name)
             && let Some(shard) = cx.data.guard(key.shard)
         {
@@ -124,6 +143,13 @@ pub(crate) fn call_in_order(
         cx.worker.overtaken_keys = Vec::new();
     }
     result
+}
+
+/// Whether an invalidation keeps the TTL, or belongs to a transaction or script that may have read the key.
+#[inline]
+fn depends_on_old_value(cx: &Cx<'_>, args: Args<'_>) -> bool {
+    cx.data.keeps_locks && cx.data.hits.get() + cx.data.misses.get() > 0
+        || (3..args.len()).any(|at| args[at].eq_ignore_ascii_case(b"keepttl"))
 }
 
 /// The entries in the shard of a write with one key. If they grow, it has created the key.
@@ -144,15 +170,16 @@ fn meet_fate(cx: &mut Cx<'_>, name: &[u8], kind: WriteKind, arrival: &Arrival) {
     let Some(later) = cx.data.guard(key.shard).map(|shard| shard.history.later(key.hashed, arrival)) else {
         return;
     };
-    let is_nested = cx.data.keeps_locks && !arrival.wait.is_abandoned();
     let fate = match fate(arrival.wait, kind, later, cx.data.db == 0) {
-        // The next command of the transaction or script must see this write.
-        Fate::Skip if is_nested && arrival.wait == Wait::Held => Fate::EvictIfCreated,
-        Fate::Skip if is_nested => Fate::Run,
+        // A write with several keys may have moved data there.
+        Fate::EvictIfCreated
+            if cx.command.spec.kind == WriteKind::Other && cx.command.spec.single_key == 0 =>
+        {
+            Fate::Run
+        }
         // Just before that deletion, SET NX would have failed. Other commands ignore the mark, and run.
         Fate::Run
-            if !is_nested
-                && arrival.wait == Wait::Held
+            if arrival.wait == Wait::Held
                 && kind == WriteKind::Other
                 && cx.command.spec.kind == WriteKind::Overwrite
                 && later == Later::Replaced(Effect::Deleted) =>
@@ -203,6 +230,10 @@ fn keys_of_slot(cx: &mut Cx<'_>, key: &Key<'_>) -> Vec<Box<[u8]>> {
 fn evict(cx: &mut Cx<'_>, key: &Key<'_>) {
     cx.record_deletion(key);
     let Some(found) = cx.data.find_for_update(key) else { return };
+    // Applications keep queues in the other databases, whose loss is more than a miss.
+    if cx.data.db != 0 && cx.data.db(key).value_type(found) != ValueType::String {
+        return;
+    }
     cx.data.db(key).remove(key.hashed, found);
     cx.data.notify(EventClass::Evicted, "evicted", key.bytes);
     let count = cx.hub.cluster.gateway.late_evictions.fetch_add(1, Ordering::Relaxed) + 1;

@@ -86,6 +86,7 @@ pub fn run(
     } else {
         let changes_all = locks::changes_all_keys(&cx);
         locks::recheck_ownership(&mut cx, changes_all)
+            .and_then(|()| write_order::check_late(&mut cx, command.spec, args))
     };
     let result = match admitted {
         Ok(()) => call(&mut cx, command, args),

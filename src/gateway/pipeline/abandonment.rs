@@ -11,7 +11,7 @@ use crate::abandoned::AbandonedWrite;
 use crate::context::GatewayContext;
 use crate::pending::{PartState, RequestKind, RequestPart, find_in_commands};
 use crate::plan::split;
-use crate::retry::denial;
+use crate::retry::{denial, denial_of};
 use larder_base::slot::slot_in;
 use larder_command::cluster::gateway::{PartTarget, may_have_effects};
 use larder_command::core::keys::{first_routing_arg, for_each_key};
@@ -60,8 +60,8 @@ impl Pipeline {
         if !session.authenticated || !session.watched.is_empty() || self.watch.is_some() {
             return;
         }
-        // The commands of a transaction cannot run one by one.
-        abandonment.has_dropped_write |= session.transaction.is_some();
+        let mut is_in_transaction = session.transaction.is_some();
+        let mut parts = Vec::new();
         find_in_commands(input, |command, args, later_bytes| {
             let spec = command.spec;
             let is_transaction = spec.multi == MultiRule::Exec || spec.name == "multi";
@@ -73,10 +73,20 @@ impl Pipeline {
             if !is_harmless || spec.has(BLOCKING) || spec.multi == MultiRule::Watch {
                 return Some(());
             }
+            // The commands of a transaction cannot run one by one, and count only if EXEC follows.
             abandonment.has_dropped_write |= is_transaction;
+            if is_transaction {
+                is_in_transaction = spec.multi != MultiRule::Exec;
+            }
+            if denial_of(context, command, args).is_some() {
+                return is_in_transaction.then_some(());
+            }
             let stamp = self.arrivals.advance(later_bytes);
-            for part in parts_of(context.session.db, command, args) {
-                abandonment.add(context, part, stamp);
+            parts.extend(parts_of(context.session.db, command, args));
+            if !is_in_transaction {
+                for part in parts.drain(..) {
+                    abandonment.add(context, part, stamp);
+                }
             }
             None
         });
@@ -118,12 +128,10 @@ impl Abandonment {
         if keys.is_empty() {
             return;
         }
-        // After a stall of this worker, the write may be older than its read.
-        let arrived_ms = stamp.arrived_ms.min(stamp.seen_ms.unwrap_or(u64::MAX));
         let mut write = AbandonedWrite {
             bytes: part.bytes,
             requests: part.requests,
-            stamp: Stamp { arrived_ms, wait: Wait::Abandoned, ..Stamp::default() },
+            stamp: Stamp { wait: Wait::Abandoned, ..stamp },
             call: if let PartState::Sent(call) = part.state { Some(call) } else { None },
             may_have_written: false,
             fence: context.worker.hub.cluster.fences.own(),

@@ -70,7 +70,8 @@ impl Arrivals {
             self.earlier.pop_front();
         }
         self.stamp.arrived_ms = self.earlier.front().unwrap_or(&self.last).time_ms;
-        self.stamp.wait = if Some(self.stamp.arrived_ms) < self.outage_ms { Wait::Held } else { Wait::None };
+        self.stamp.wait =
+            if Some(self.stamp.arrived_ms) < self.outage_ms { Wait::Queued } else { Wait::None };
         self.stamp
     }
 
@@ -95,6 +96,15 @@ impl Pipeline {
         *stalled_since_ms = pool.stalls.record_input(now_ms);
     }
 
+    /// Stamps a part of the present request.
+    #[inline]
+    pub(super) fn stamp_part(&self, part: &mut RequestPart) {
+        let stamp = self.arrivals.stamp;
+        part.is_first =
+            self.pending.is_empty() && stamp.sent_ms <= stamp.arrived_ms + PRECISION_MS.unsigned_abs();
+        part.stamp = Some(stamp);
+    }
+
     /// Updates the stamp of a part for another attempt.
     #[cold]
     pub(super) fn stamp_retry(&mut self, context: &GatewayContext<'_>, part: &mut RequestPart) {
@@ -104,8 +114,13 @@ impl Pipeline {
         }
         let Some(stamp) = &mut part.stamp else { return };
         stamp.sent_ms = now_ms;
-        stamp.wait =
-            if Some(stamp.arrived_ms) <= self.arrivals.outage_ms { Wait::Held } else { Wait::Delayed };
+        let is_held = Some(stamp.arrived_ms) <= self.arrivals.outage_ms;
+        stamp.wait = match (is_held, part.is_first) {
+            (true, true) => Wait::Held,
+            (true, false) => Wait::Queued,
+            (false, true) => Wait::Delayed,
+            (false, false) => Wait::None,
+        };
         if part.is_late {
             // On a link that is always slow, the write would be refused for ever.
             stamp.seen_ms = None;

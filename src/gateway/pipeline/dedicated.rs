@@ -141,7 +141,7 @@ impl Pipeline {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
             part.user = Some(Caller::of(context.session, &mut self.caller));
-            part.stamp = Some(self.arrivals.stamp());
+            self.stamp_part(part);
             part.is_cached = self.caches_keys;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }

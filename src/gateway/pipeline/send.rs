@@ -67,12 +67,10 @@ impl Pipeline {
         part: &mut RequestPart,
     ) -> bool {
         let is_retry = part.tried_ms.replace(context.worker.state.mono_ms()).is_some();
-        // The owner takes any EXEC for a write.
-        if writes || part.requests > 1 {
-            part.stamp.get_or_insert_with(|| self.arrivals.stamp());
-        }
         if is_retry {
             self.stamp_retry(context, part);
+        } else if writes {
+            self.stamp_part(part);
         }
         let member = part.target.member(view).filter(|member| member.is_present());
         if writes && !context.worker.hub.may_forward_writes(context.worker.state.has_lease) {

@@ -17,7 +17,7 @@ const OLD: u8 = 1 << WRITES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// The owner refuses a write from a socket if its slot has had a later one.
+    /// The owner refuses a write from a socket if its key has had a later one.
     Refusal,
     /// The gateway delivers an abandoned invalidation.
     Delivery,
@@ -37,7 +37,8 @@ pub struct LateWrites {
 pub struct Write {
     /// `Other` appends to the value.
     kind: WriteKind,
-    is_held: bool,
+    /// How it waits if the owner does not take it at once.
+    wait: Wait,
     is_abandoned: bool,
 }
 
@@ -75,7 +76,8 @@ impl State {
         let write = self.writes[number];
         self.has_overtaken |= write.is_abandoned && self.later_writes(number).count() > 0;
         let is_invalidated = self.later_writes(number).any(|later| later.kind == WriteKind::Deletion);
-        self.has_stale_fill |= write.is_held && write.kind == WriteKind::Overwrite && is_invalidated;
+        self.has_stale_fill |=
+            write.wait != Wait::Delayed && write.kind == WriteKind::Overwrite && is_invalidated;
         let effect = match (write.kind, self.value) {
             (WriteKind::Overwrite, _) => Effect::Overwritten,
             (WriteKind::Deletion, 0) => Effect::FoundMissing,
@@ -90,7 +92,7 @@ impl State {
         };
         self.applied |= 1 << number;
         self.changed_ms = self.writes.len() as i64 * STEP_MS;
-        self.history.record(KEY, Some(effect), arrival, self.changed_ms);
+        self.history.record(KEY, effect, arrival, self.changed_ms);
     }
 }
 
@@ -102,12 +104,11 @@ impl LateWrites {
     fn deliver(&self, state: &mut State, number: usize) {
         let write = state.writes[number];
         let arrived_ms = (number as i64 + 1) * STEP_MS;
-        let is_refused = self.has(Rule::Refusal) && state.history.has_write_after(KEY.slot, arrived_ms);
+        let is_refused = self.has(Rule::Refusal) && state.history.has_write_after(KEY, arrived_ms);
         let wait = match write {
-            Write { is_held: false, .. } if !is_refused => Wait::None,
+            Write { wait: Wait::Delayed, .. } if !is_refused => Wait::None,
             Write { is_abandoned: true, .. } => Wait::Abandoned,
-            Write { is_held: true, .. } => Wait::Held,
-            Write { .. } => Wait::Delayed,
+            Write { wait, .. } => wait,
         };
         if wait == Wait::Abandoned && (write.kind == WriteKind::Other || !self.has(Rule::Delivery)) {
             return;
@@ -162,10 +163,9 @@ impl Model for LateWrites {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.writes.len() < WRITES {
             for kind in [WriteKind::Overwrite, WriteKind::Deletion, WriteKind::Other] {
-                for is_held in [false, true] {
+                for wait in [Wait::Delayed, Wait::Held, Wait::Queued] {
                     actions.extend(
-                        [false, true]
-                            .map(|is_abandoned| Action::Arrive(Write { kind, is_held, is_abandoned })),
+                        [false, true].map(|is_abandoned| Action::Arrive(Write { kind, wait, is_abandoned })),
                     );
                 }
             }

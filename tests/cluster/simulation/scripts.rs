@@ -68,6 +68,8 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::requests_wait_until_their_node_has_a_lease_again, 4),
     script!(gateway::requests_fail_at_once_while_an_outage_outlasts_the_hold, 2),
     script!(gateway::no_replica_answers_a_client_that_has_just_sent_ping, 4),
+    script!(gateway::a_slow_link_changes_no_reply, 4),
+    script!(gateway::no_late_write_evicts_a_queue_of_another_database, 2),
     script!(gateway::impatient_clients_never_read_an_old_value, 24),
     script!(isolation::a_total_partition_causes_no_failover, 32),
     script!(isolation::a_frozen_node_keeps_its_keys, 8),

@@ -125,7 +125,7 @@ pub enum Refusal {
     SlotBusy,
     /// The node lacks the script of an EVALSHA.
     NoScript,
-    /// The write has been on its way for so long that its client may have left, and its slot has had a later write.
+    /// The write has been on its way for so long that its client may have left, and its key has had a later write.
     Late,
 }
 

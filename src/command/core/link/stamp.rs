@@ -66,15 +66,22 @@ impl GatewayClock {
             *self = sample;
             offset_ms = sample.offset_ms;
         }
-        let age_ms = bounded(stamp.sent_ms.saturating_sub(stamp.arrived_ms));
+        let (earliest_ms, latest_ms) = if stamp.wait.is_abandoned() {
+            // After a stall of the gateway, the write may be older than its read.
+            (stamp.arrived_ms.min(stamp.seen_ms.unwrap_or(u64::MAX)), bounded(stamp.arrived_ms) + offset_ms)
+        } else {
+            let age_ms = bounded(stamp.sent_ms.saturating_sub(stamp.arrived_ms));
+            (stamp.arrived_ms, sample.measured_ms - age_ms + age_ms / DRIFT_MAX + PRECISION_MS)
+        };
         let arrival = Arrival {
             gateway: self.gateway,
-            gateway_ms: stamp.arrived_ms as u32,
-            estimated_ms: bounded(stamp.arrived_ms) + offset_ms,
-            latest_ms: sample.measured_ms - age_ms + age_ms / DRIFT_MAX + PRECISION_MS,
+            gateway_ms: earliest_ms as u32,
+            estimated_ms: bounded(earliest_ms) + offset_ms,
+            latest_ms,
             wait: stamp.wait,
         };
-        LocalStamp { arrival, seen_ms: stamp.seen_ms.map(|seen_ms| bounded(seen_ms) + offset_ms) }
+        let seen_ms = stamp.seen_ms.filter(|_| !stamp.wait.is_abandoned());
+        LocalStamp { arrival, seen_ms: seen_ms.map(|seen_ms| bounded(seen_ms) + offset_ms) }
     }
 }
 

@@ -9,7 +9,6 @@
 pub(crate) mod cold_values;
 pub(crate) mod hot_reads;
 
-use crate::cluster::write_order;
 use crate::core::context::Cx;
 use crate::core::data::Data;
 use crate::core::keys;
@@ -246,15 +245,7 @@ pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<()
             cx.data.unlock();
             route::retry_or_reject(cx.hub, cx.session)
         }
-        Some(slot) if cx.hub.cluster.router.serves(slot) => {
-            if !write_order::is_late(cx, slot) {
-                return Ok(());
-            }
-            cx.data.unlock();
-            route::record_refusal(cx.session, Some(slot));
-            // Before its retry, the connection of a client notices whether that has left.
-            if cx.session.link().is_some() { Error::LateWrite.into() } else { AdmitError::Retry }
-        }
+        Some(slot) if cx.hub.cluster.router.serves(slot) => return Ok(()),
         Some(slot) if route::reads_replica(cx.hub, cx.session, cx.command, slot) => {
             cx.data.keeps_expired = true;
             return Ok(());
