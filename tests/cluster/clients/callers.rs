@@ -62,8 +62,13 @@ pub fn redis_rs(address: SocketAddr, protocol: ProtocolVersion) -> ClusterClient
 pub fn load_blocking(address: SocketAddr, filled: Sender<()>, is_over: &AtomicBool) {
     let keys = one_key_per_slot();
     let mut link = redis_rs(address, ProtocolVersion::RESP3).get_connection().expect("a connection");
-    for key in &keys {
-        link.set::<_, _, ()>(key, value(key)).expect("an answer");
+    // Other clients write the same keys, and each single overwrite would wait for its replica.
+    for batch in keys.chunks(256) {
+        let mut pipeline = redis::cluster::cluster_pipe();
+        for key in batch {
+            pipeline.set(key, value(key)).ignore();
+        }
+        pipeline.exec(&mut link).expect("an answer");
     }
     filled.send(()).expect("the test waits");
     let mut number = 0;
