@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::Pipeline;
+use super::wait::record_part;
 use crate::call::CallOutcome;
 use crate::context::GatewayContext;
 use crate::failure::RequestClass;
@@ -207,6 +208,8 @@ impl Pipeline {
                     && !self.send_part(context, view, proto, &mut request.kind, request.writes, part)
                 {
                     self.schedule_retry();
+                } else if request.writes {
+                    record_part(context.session, part, view.table.version);
                 }
             }
             if let Some(slot) = slot

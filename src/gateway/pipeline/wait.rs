@@ -5,24 +5,30 @@
 
 use super::Pipeline;
 use crate::context::GatewayContext;
-use crate::pending::PendingRequest;
+use crate::pending::{PartState, PendingRequest, RequestPart};
 use larder_base::slot::SLOT_COUNT;
 use larder_command::core::session::{ForwardedWrites, Session};
 
+/// Records the slots of a write that was sent by this version of the slot table, so that WAIT can detect their failover.
+#[inline]
+pub(super) fn record_part(session: &mut Session, part: &RequestPart, table_version: u64) {
+    let Some(gateway) = session.gateway_mut() else { return };
+    // A WAIT has covered the earlier writes, so the next one is only about those from here on.
+    if gateway.forwarded_writes.as_ref().is_some_and(|known| known.is_awaited) {
+        gateway.forwarded_writes = None;
+    }
+    let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| (slot.number(), slot.number()));
+    let known =
+        gateway.forwarded_writes.get_or_insert(ForwardedWrites { table_version, slots, is_awaited: false });
+    known.slots = (known.slots.0.min(slots.0), known.slots.1.max(slots.1));
+}
+
 impl Pipeline {
-    /// Records the slots of a write, so that WAIT can detect their failover.
+    /// Calls [`record_part`] for the parts of a write that are not held.
     pub(super) fn record_write(&self, session: &mut Session, request: &PendingRequest) {
         let table_version = self.view.as_ref().map_or(0, |view| view.table.version);
-        let Some(gateway) = session.gateway_mut() else { return };
-        // A WAIT has covered the earlier writes, so the next one is only about those from here on.
-        if gateway.forwarded_writes.as_ref().is_some_and(|known| known.is_awaited) {
-            gateway.forwarded_writes = None;
-        }
-        for part in &request.parts {
-            let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| (slot.number(), slot.number()));
-            let first = ForwardedWrites { table_version, slots, is_awaited: false };
-            let known = gateway.forwarded_writes.get_or_insert(first);
-            known.slots = (known.slots.0.min(slots.0), known.slots.1.max(slots.1));
+        for part in request.parts.iter().filter(|part| !matches!(part.state, PartState::Unsent)) {
+            record_part(session, part, table_version);
         }
     }
 

@@ -123,7 +123,11 @@ fn replace_full_nodes(count: usize, flags: &[&str]) {
     cluster.fill((0..written).map(|number| (format!("key:{number}"), noise(number, 16 << (number % 7)))));
     // The nodes evict for each other a little longer than the writes last.
     let keys = steady("the number of keys", || cluster.key_count());
-    assert!((written / 2..written * 9 / 10).contains(&(keys as usize)), "{keys} of {written} keys fit");
+    assert!(
+        (written / 2..written * 9 / 10).contains(&(keys as usize)),
+        "{keys} of {written} keys fit\n{}",
+        cluster.output()
+    );
     cluster.wait_ok();
     for number in 0..count {
         let began = Instant::now();

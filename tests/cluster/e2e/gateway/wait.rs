@@ -56,7 +56,7 @@ fn it_does_not_count_a_replica_without_the_writes() {
     client.check(&format!("SET {key} a"), "OK");
     client.send_line("WAIT 1 100");
     // The node has answered its part of WAIT when this one has waited longer.
-    direct.check_all(&format!("SET {key} b => OK\nWAIT 1 2000 => 0"));
+    direct.check_all(&format!("SET {{{key}}}other b => OK\nWAIT 1 2000 => 0"));
     cluster.signal(1, "CONT");
     client.expect("0");
     client.check("WAIT 1 0", "1");
