@@ -12,7 +12,7 @@
 //! - `agreed`, `new_settings`: change and install the settings that all nodes of a cluster share.
 //! - `admin`: commands for connections, statistics, configuration and diagnosis.
 //! - `import_client`: runs commands for a snapshot or a primary, without a socket.
-//! - `cluster`: CLUSTER, and the admission and order of a gateway's requests.
+//! - `cluster`: CLUSTER, and the admission of a gateway's requests.
 #![warn(unreachable_pub)]
 
 pub mod acl;

@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
-use crate::cluster::write_order;
 use crate::core::context::Cx;
 use crate::core::registry::Command;
 use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
@@ -25,6 +24,7 @@ use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::growth;
 use crate::dispatch::locks::cold_values;
+use crate::dispatch::locks::write_order;
 use crate::dispatch::route;
 use crate::dispatch::{locks, run};
 use crate::scripting::flags::declares_no_writes;
@@ -42,7 +42,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags(NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .group(CommandGroup::Transactions)
         .since("1.2.0")
-        .multi(MultiRule::RunAtOnce)
+        .multi(MultiRule::Begin)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")
         .summary("Starts a transaction: EXEC will run the commands that follow.")

@@ -3,7 +3,6 @@
 //! All shards of the databases are locked, and each detaches its part of the database in O(1). The memory is freed after the locks
 //! are released: by the command (SYNC) or by the background thread (ASYNC).
 
-use crate::cluster::write_order;
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
 use crate::core::spec::arg::Arg;
@@ -11,6 +10,7 @@ use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::rules::{CoverMerge, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::dispatch::locks;
+use crate::dispatch::locks::write_order;
 use larder_base::limits::FLUSHED_IN_PLACE_MAX;
 use larder_base::num::parse_i64;
 use larder_base::slot::Slot;

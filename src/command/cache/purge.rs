@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use crate::admin::introspect::help_row;
-use crate::cluster::write_order;
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
 use crate::core::session::RunningPurge;
@@ -19,6 +18,7 @@ use crate::core::spec::rules::{AuditRule, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::data::elements::checked_pattern;
 use crate::data::string::set_options::check_tags;
+use crate::dispatch::locks::write_order;
 use crate::dispatch::{acks, route};
 use larder_hub::cache::purge::{PURGES_MAX, Purge, PurgeProgress};
 use larder_hub::events::Removal;

@@ -17,7 +17,7 @@ use larder_store::index::ScanPosition;
 use larder_store::index::scan::ScanCursor;
 
 /// Entries visited per lock of a shard.
-pub(super) const ENTRIES_PER_LOCK_MAX: usize = 1024;
+const ENTRIES_PER_LOCK_MAX: usize = 1024;
 
 pub(super) fn slot_of_key(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     require_cluster(cx)?;

@@ -14,7 +14,6 @@
 //! - `databases`: DATABASES and MOVE-DATABASE
 //! - `sentinel`: the command SENTINEL
 //! - `gateway`: decides which requests of a gateway's client run on this node
-//! - `write_order`: keeps a write that has waited from overtaking a later one
 
 mod admin;
 mod databases;
@@ -24,7 +23,6 @@ pub(crate) mod sentinel;
 mod specs;
 mod state;
 mod topology;
-pub(crate) mod write_order;
 
 pub use state::{owned_slot_count, reachable_member_count};
 pub use topology::{fewest_replicas, own_replicas};

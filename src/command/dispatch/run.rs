@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 
 use crate::admin::{latency, monitor, slowlog};
 use crate::cache::{rule_effects, sample};
-use crate::cluster::write_order;
 use crate::core::context::{Cx, WorkerLocal};
 use crate::core::data::Data;
 use crate::core::registry::{self, Command};
@@ -15,6 +14,7 @@ use crate::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::core::spec::rules::MultiRule;
 use crate::data::growth;
 use crate::dispatch::locks::cold_values;
+use crate::dispatch::locks::write_order;
 use crate::dispatch::{audit, invalidation, locks, route, wait};
 use larder_base::slot::Slot;
 use larder_config::Config;

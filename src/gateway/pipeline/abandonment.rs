@@ -64,7 +64,7 @@ impl Pipeline {
         let mut parts = Vec::new();
         find_in_commands(input, |command, args, later_bytes| {
             let spec = command.spec;
-            let is_transaction = spec.multi == MultiRule::Exec || spec.name == "multi";
+            let is_transaction = matches!(spec.multi, MultiRule::Begin | MultiRule::Exec);
             let is_harmless = spec.has_keys()
                 || spec.has(READONLY)
                 || spec.gateway == GatewayRule::AnyNode

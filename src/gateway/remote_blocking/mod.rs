@@ -25,7 +25,7 @@ use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::slot::Slot;
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
-use larder_command::core::link::LinkMessage;
+use larder_command::core::link::{LinkMessage, RESERVED};
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
@@ -66,7 +66,7 @@ impl DedicatedUpstream {
     /// Asks for the elements that the other node has reserved for a finished request. Returns false if there are none.
     pub(crate) fn take_reserved(&self, request: &mut PendingRequest, notifier: &Rc<ReplyNotifier>) -> bool {
         let [part] = &mut request.parts[..] else { return false };
-        if part.reply() != Some(reservation::RESERVED) {
+        if part.reply() != Some(RESERVED) {
             return false;
         }
         let mut message = Vec::new();

@@ -21,17 +21,15 @@ use crate::transfer::upstream_key;
 use crate::upstream::Purpose;
 use larder_base::limits::GATEWAY_TICK_MS;
 use larder_base::slot::Slot;
-use larder_command::core::link::Reservation;
+use larder_command::core::link::{RESERVED, Reservation};
 use larder_command::core::registry::Command;
 use larder_command::core::session::Session;
+use larder_command::core::spec::rules::PopRule;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::reply::Reply;
 use larder_resp::reply_framing::split_elements;
-
-/// The reply in place of the elements. No command replies with a push message.
-pub(super) const RESERVED: &[u8] = b">0\r\n";
 
 /// Undoes BLMOVE, unless another client has taken the element from the destination since.
 const MOVE_BACK: &[u8] =
@@ -47,12 +45,13 @@ pub fn reserve(
     slot: Option<Slot>,
 ) {
     let Some((link, slot)) = session.link_mut().zip(slot) else { return };
-    if command.spec.blocking.is_none() || output.exceeds_limit() || output.has_errors() {
+    let Some(rule) = command.spec.pops else { return };
+    if output.exceeds_limit() || output.has_errors() {
         return;
     }
     let mut reply = Vec::new();
     std::mem::replace(output, Reply::new(output.proto())).take_into(&mut reply);
-    let Some(words) = undo(command.spec.name, args, &reply) else {
+    let Some(words) = undo(rule, args, &reply) else {
         return output.relay_owned(reply);
     };
     let mut undo = Vec::new();
@@ -62,24 +61,23 @@ pub fn reserve(
 }
 
 /// The request that undoes a blocking command with this reply; `None` if it has removed nothing.
-fn undo<'a>(name: &str, args: Args<'a>, reply: &'a [u8]) -> Option<Vec<&'a [u8]>> {
+fn undo<'a>(rule: PopRule, args: Args<'a>, reply: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let is_left = |at: usize| args.get(at).is_some_and(|word| word.eq_ignore_ascii_case(b"left"));
     let push = |is_left: bool| if is_left { &b"LPUSH"[..] } else { b"RPUSH" };
     let words = strings(reply)?;
     let (first, popped) = words.split_first()?;
-    let mut request: Vec<&[u8]> = match name {
-        "blpop" | "brpop" => vec![push(name == "blpop"), first],
+    let mut request: Vec<&[u8]> = match rule {
+        PopRule::Left | PopRule::Right => vec![push(rule == PopRule::Left), first],
         // The end is the last argument, or stands before COUNT and its number.
-        "blmpop" => {
+        PopRule::NamedEnd => {
             let has_count = args[args.len() - 1].last().is_some_and(u8::is_ascii_digit);
             vec![push(is_left(args.len() - if has_count { 3 } else { 1 })), first]
         }
-        "bzpopmin" | "bzpopmax" | "bzmpop" => vec![b"ZADD", first, b"NX"],
-        "blmove" | "brpoplpush" => {
-            let count = if name == "brpoplpush" || is_left(4) { &b"1"[..] } else { b"-1" };
+        PopRule::SortedSet => vec![b"ZADD", first, b"NX"],
+        PopRule::Move => {
+            let count = if args.get(4).is_none() || is_left(4) { &b"1"[..] } else { b"-1" };
             vec![b"EVAL", MOVE_BACK, b"2", args.get(1)?, args.get(2)?, count, push(is_left(3)), first]
         }
-        _ => return None,
     };
     // The reverse order restores a list, and puts each score before its member.
     request.extend(popped.iter().rev());

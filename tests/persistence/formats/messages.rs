@@ -13,7 +13,7 @@ use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::saved_node::SavedNode;
 use larder::cluster::slot_table::SlotTable;
 use larder::command::acl::sources::AgreedUsers;
-use larder::command::core::link::{LinkMessage, PROVISIONAL, Refusal};
+use larder::command::core::link::{LinkMessage, PROVISIONAL, RESERVED, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
 use larder::hub::overview::report::Report;
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
@@ -247,8 +247,10 @@ fn the_protocol_of_gateway_links_is_frozen() {
         reply.take_into(&mut bytes);
         bytes
     });
-    replies.push(PROVISIONAL.to_vec());
-    check_messages("link-reply", &replies, |bytes| {
-        if bytes == PROVISIONAL { Some("provisional".to_owned()) } else { meaning(&Refusal::decode(bytes)?) }
+    replies.extend([PROVISIONAL.to_vec(), RESERVED.to_vec()]);
+    check_messages("link-reply", &replies, |bytes| match bytes {
+        PROVISIONAL => Some("provisional".to_owned()),
+        RESERVED => Some("reserved".to_owned()),
+        _ => meaning(&Refusal::decode(bytes)?),
     });
 }

@@ -112,7 +112,7 @@ const BANS: &[Ban] = &[
             "src/cluster/slot_table/in_sync.rs",
             "src/cluster/slot_table/mod.rs",
             "src/cluster/slot_table/tests.rs",
-            "src/command/core/link.rs",
+            "src/command/core/link/mod.rs",
             "src/command/scripting/function/shared.rs",
             "src/hub/overview/report.rs",
             "src/peer/control/bootstrap_files.rs",

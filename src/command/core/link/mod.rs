@@ -31,6 +31,9 @@ const REFUSAL_TYPE: u8 = b'!';
 /// gateway does not wait.
 pub const PROVISIONAL: &[u8] = b">1\r\n";
 
+/// The reply to a blocked command whose elements are in a [`Reservation`].
+pub const RESERVED: &[u8] = b">0\r\n";
+
 /// The error in place of a reply that is too large, where the connection must stay open.
 pub const REPLY_TOO_LARGE: Error =
     Error::Fixed("ERR the command has run, but its reply exceeds maxmemory-clients");

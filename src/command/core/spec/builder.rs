@@ -5,8 +5,8 @@ use crate::core::spec::category::{self, Categories};
 use crate::core::spec::flags::{ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUTH, PUBSUB, READONLY, WRITE};
 use crate::core::spec::key_spec::{BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS};
 use crate::core::spec::rules::{
-    AckRule, AuditRule, BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder, SentinelRule,
-    TimeoutArg, ValueUse,
+    AckRule, AuditRule, BlockingRule, GatewayRule, MultiRule, PopRule, ScriptSource, SecretFinder,
+    SentinelRule, TimeoutArg, ValueUse,
 };
 use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use larder_hub::clients::blocked::WaitKind;
@@ -59,6 +59,7 @@ impl SpecBuilder {
                 acks: AckRule::Held,
                 is_idempotent: |_| false,
                 kind: WriteKind::Other,
+                pops: None,
                 blocking: None,
                 script: None,
                 secret_args: None,
@@ -205,6 +206,12 @@ impl SpecBuilder {
     /// Sets whether the reply waits for the replicas. By default that of a write does.
     pub(crate) const fn acks(mut self, rule: AckRule) -> Self {
         self.spec.acks = rule;
+        self
+    }
+
+    /// Sets [`Spec::pops`].
+    pub(crate) const fn pops(mut self, rule: PopRule) -> Self {
+        self.spec.pops = Some(rule);
         self
     }
 

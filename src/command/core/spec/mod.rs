@@ -59,7 +59,7 @@ use crate::core::spec::category::Categories;
 use crate::core::spec::flags::{Flags, NOSCRIPT, PUBSUB};
 use crate::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
 use crate::core::spec::rules::{
-    AckRule, BlockingRule, GatewayRule, MultiRule, NodeMerge, ScriptSource, SecretFinder,
+    AckRule, BlockingRule, GatewayRule, MultiRule, NodeMerge, PopRule, ScriptSource, SecretFinder,
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -225,6 +225,8 @@ pub struct Spec {
     pub kind: WriteKind,
     /// Present exactly if the command can block.
     pub blocking: Option<BlockingRule>,
+    /// Present if the command can block, and then removes elements.
+    pub pops: Option<PopRule>,
     /// Present exactly if the command runs a script.
     pub script: Option<ScriptSource>,
     /// Finds passwords, which MONITOR and SLOWLOG hide.

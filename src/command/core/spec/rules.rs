@@ -9,6 +9,8 @@ use larder_resp::args::Args;
 pub enum MultiRule {
     Queue,
     RunAtOnce,
+    /// MULTI: runs at once, and begins a transaction.
+    Begin,
     /// EXEC: runs at once, with the keys of all queued commands.
     Exec,
     /// WATCH: runs at once, and binds the next transaction to the slot of its keys.
@@ -132,6 +134,18 @@ impl AckRule {
             Self::HeldIf(relies_on_reply) => relies_on_reply(args),
         }
     }
+}
+
+/// The elements that a blocking command removes, so that they can be put back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PopRule {
+    Left,
+    Right,
+    /// From the end of a list that the request names, as BLMPOP does.
+    NamedEnd,
+    SortedSet,
+    /// It moves one to another list. Without named ends, it goes from the right to the left.
+    Move,
 }
 
 /// Data and timeout of a blocking command.

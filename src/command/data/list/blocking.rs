@@ -6,7 +6,7 @@ use crate::core::pending_wait::TimeoutReply;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::core::spec::rules::TimeoutArg;
+use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use crate::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
 use crate::data::list::pop::{KEY_AND_ELEMENTS, LmpopRequest};
@@ -21,8 +21,18 @@ use smallvec::SmallVec;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    row("blpop", blpop, "Pops the first element of the first non-empty list, blocking if all are empty."),
-    row("brpop", brpop, "Pops the last element of the first non-empty list, blocking if all are empty."),
+    row(
+        "blpop",
+        blpop,
+        PopRule::Left,
+        "Pops the first element of the first non-empty list, blocking if all are empty.",
+    ),
+    row(
+        "brpop",
+        brpop,
+        PopRule::Right,
+        "Pops the last element of the first non-empty list, blocking if all are empty.",
+    ),
     Spec::new("blmpop", blmpop)
         .arity(-5)
         .flags(WRITE | BLOCKING)
@@ -30,6 +40,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::List)
         .since("7.0.0")
         .blocking(WaitKind::List, TimeoutArg::First)
+        .pops(PopRule::NamedEnd)
         .complexity("O(N+M) where N is the number of keys and M is the number of elements returned.")
         .summary("Pops elements from the first non-empty list, blocking if all are empty.")
         .args(&[
@@ -48,6 +59,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::List)
         .since("6.2.0")
         .blocking(WaitKind::List, TimeoutArg::Last)
+        .pops(PopRule::Move)
         .complexity("O(1).")
         .summary("Moves an element from one list to another and returns it, blocking if the source is empty.")
         .args(&[
@@ -66,6 +78,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::List)
         .since("2.2.0")
         .blocking(WaitKind::List, TimeoutArg::Last)
+        .pops(PopRule::Move)
         .complexity("O(1).")
         .summary("Moves the last element of a list to the head of another, blocking if there is none.")
         .history(HISTORY)
@@ -80,7 +93,7 @@ const KEYS: &[KeySpec] = &[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)]
 const ARGS: &[Arg] = &[Arg::key("key", 0).multiple(), Arg::double("timeout")];
 const REPLY: Schema = Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Bulk])]);
 
-const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
+const fn row(name: &'static str, handler: Handler, end: PopRule, summary: &'static str) -> Spec {
     Spec::new(name, handler)
         .arity(-3)
         .flags(WRITE | BLOCKING)
@@ -88,6 +101,7 @@ const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spe
         .group(CommandGroup::List)
         .since("2.0.0")
         .blocking(WaitKind::List, TimeoutArg::Last)
+        .pops(end)
         .complexity("O(N) where N is the number of keys.")
         .summary(summary)
         .history(HISTORY)

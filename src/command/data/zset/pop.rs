@@ -8,7 +8,7 @@ use crate::core::pending_wait::TimeoutReply;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::core::spec::rules::TimeoutArg;
+use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::zset::{notify_removal, parse_at_least, to_small_bytes};
@@ -69,6 +69,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::SortedSet)
         .since("5.0.0")
         .blocking(WaitKind::SortedSet, TimeoutArg::Last)
+        .pops(PopRule::SortedSet)
         .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary(
             "Pops the lowest-scored member of the first non-empty sorted set, blocking if all are empty.",
@@ -84,6 +85,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::SortedSet)
         .since("5.0.0")
         .blocking(WaitKind::SortedSet, TimeoutArg::Last)
+        .pops(PopRule::SortedSet)
         .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary(
             "Pops the highest-scored member of the first non-empty sorted set, blocking if all are empty.",
@@ -99,6 +101,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::SortedSet)
         .since("7.0.0")
         .blocking(WaitKind::SortedSet, TimeoutArg::First)
+        .pops(PopRule::SortedSet)
         .complexity("O(K+M*log(N)) with K keys, N members in the sorted set and M members removed.")
         .summary("Pops members from the first non-empty sorted set, blocking if all are empty.")
         .args(&[Arg::double("timeout"), Arg::integer("numkeys"), Arg::key("key", 0).multiple(), WHERE, COUNT])

@@ -9,7 +9,6 @@ use smallvec::SmallVec;
 use tracing::warn;
 
 use crate::cache::rule_effects::may_evict;
-use crate::cluster::keys::ENTRIES_PER_LOCK_MAX;
 use crate::core::context::Cx;
 use crate::core::keys::for_each_key;
 use crate::core::link::stamp::{LocalStamp, Stamp};
@@ -213,10 +212,11 @@ fn is_evictable(cx: &Cx<'_>, name: &[u8]) -> bool {
 
 /// All keys in the hash slot of a key.
 fn keys_of_slot(cx: &mut Cx<'_>, key: &Key<'_>) -> Vec<Box<[u8]>> {
+    let count = cx.data.db(key).slot_entries(key.hashed.slot).max(1);
     let mut names = Vec::new();
     let mut next = Some(ScanCursor { slot: key.hashed.slot, position: ScanPosition::default() });
     while let Some(step) = next.filter(|step| step.slot == key.hashed.slot) {
-        let scanned = cx.data.db(key).scanner().scan(step, ENTRIES_PER_LOCK_MAX, cx.now_ms, None, |name| {
+        let scanned = cx.data.db(key).scanner().scan(step, count, cx.now_ms, None, |name| {
             // The scan may continue with later slots.
             if slot_of(name) == key.slot {
                 names.push(name.into());
