@@ -299,7 +299,9 @@ impl PendingRequest {
                 _ => self.write_merged(rng, out),
             }
         }
-        out.append(self.deferred_output);
+        if !self.deferred_output.is_empty() {
+            out.append(self.deferred_output);
+        }
     }
 
     fn write_merged(&self, rng: &mut Rng, out: &mut Reply) {

@@ -28,6 +28,8 @@ type UpstreamMap = RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>;
 pub struct UpstreamPool {
     pub(super) hub: Arc<Hub>,
     shared: UpstreamMap,
+    /// The last result of [`Self::shared_upstream`]. A request asks twice: for room, and to be sent.
+    last_shared: RefCell<Weak<Upstream>>,
     /// Upstreams for hedged reads, to primaries and to replicas. No write delays them.
     for_hedged_reads: UpstreamMap,
     for_replicas: UpstreamMap,
@@ -53,6 +55,7 @@ impl UpstreamPool {
         Self {
             hub: Arc::clone(hub),
             shared: RefCell::default(),
+            last_shared: RefCell::default(),
             for_hedged_reads: RefCell::default(),
             for_replicas: RefCell::default(),
             for_scripts: RefCell::default(),
@@ -73,7 +76,15 @@ impl UpstreamPool {
 
     /// Returns the shared upstream with this key, and opens it if necessary. Right after a failure it is closed.
     pub(crate) fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
-        self.find_or_open(&self.shared, key, Purpose::Requests)
+        let mut last = self.last_shared.borrow_mut();
+        if let Some(upstream) =
+            last.upgrade().filter(|upstream| upstream.key() == key && !upstream.is_closed())
+        {
+            return upstream;
+        }
+        let upstream = self.find_or_open(&self.shared, key, Purpose::Requests);
+        *last = Rc::downgrade(&upstream);
+        upstream
     }
 
     /// As [`Self::shared_upstream`], for a hedged read.

@@ -273,7 +273,7 @@ impl Pipeline {
         slot: Option<Slot>,
     ) -> bool {
         let view = self.current_view(context.worker);
-        let plan = plan(&view, context.worker.state.config(), context.session, args, slot);
+        let plan = plan(&view, &mut context.worker.state, context.session, args, slot);
         // Each protocol version has upstreams of its own, and there is no order between two upstreams.
         let must_be_first = plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
         if must_be_first && self.wait_until_drained() {

@@ -34,15 +34,15 @@ use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_command::cluster::gateway::{PartTarget, SplitArgs, may_have_effects};
+use larder_command::core::context::WorkerState;
 use larder_command::core::link::LinkMessage;
-use larder_command::core::registry::{self, Command};
+use larder_command::core::registry::Command;
 use larder_command::core::session::Session;
 use larder_command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
 use larder_command::data::elements::parse_scan_cursor;
 use larder_command::data::keyspace::existing_database;
 use larder_command::data::scan::{OWNED, slot_of_cursor};
 use larder_command::dispatch::wait;
-use larder_config::Config;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
@@ -126,12 +126,12 @@ impl GatewayPlan {
 /// place. `slot` is that of all keys, if `admit` has found that they share one.
 pub(crate) fn plan(
     view: &RoutingView,
-    config: &Config,
+    worker: &mut WorkerState,
     session: &Session,
     args: Args<'_>,
     slot: Option<Slot>,
 ) -> GatewayPlan {
-    let command = match registry::table().resolve(args) {
+    let command = match worker.last_command.resolve(&args) {
         Ok(command) => command,
         Err(error) => return GatewayPlan::Refused(error),
     };
@@ -182,7 +182,7 @@ pub(crate) fn plan(
             Err(error) => GatewayPlan::Refused(error),
         },
         (None, GatewayRule::TwoSlots(rule)) => {
-            let find_database = |number| existing_database(config, session, number);
+            let find_database = |number| existing_database(worker.config(), session, number);
             KeyTransfer::new(rule, args, session.db, find_database)
                 .map_or_else(GatewayPlan::Refused, GatewayPlan::Transfer)
         }
