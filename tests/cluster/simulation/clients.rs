@@ -107,7 +107,14 @@ impl Clients {
         let write = kind.write(&key, &expected.value, self.next, &mut Rng::seeded(choice));
         let after_eviction = kind.write(&key, &Value::new(), self.next, &mut Rng::seeded(choice));
         let words: Vec<&str> = write.words.iter().map(String::as_str).collect();
-        let reply = host.ask(&words).expect("the node has just answered");
+        let Some(reply) = host.ask(&words) else {
+            let node = host.node().expect("the node has just answered");
+            let awaits_replica = node.hub().replication.is_unresponsive(slot_of(key.as_bytes()));
+            assert!(awaits_replica, "{words:?} waits on {}, whose replicas respond", host.name);
+            // The client gives the write up, which must have changed nothing.
+            self.read(host, seen, number);
+            return;
+        };
         // A node that is full of copies has no key to evict. One that evicts may choose this key just before the write.
         if self.fills_nodes {
             let shown = kind.read(&key, |words| host.ask(words)).expect("the node has just answered");
