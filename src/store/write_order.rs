@@ -236,10 +236,13 @@ impl WriteHistory {
     }
 
     /// The latest arrivals among the writes that may have been of this key, and are not remembered.
-    fn forgotten(&self, key: KeyHash) -> ForgottenTimes {
+    fn forgotten(&self, key: KeyHash, wait: Wait) -> ForgottenTimes {
         let of_slot = self.by_slot.get(key.slot.index()).unwrap_or(&NEVER);
         let of_hash = self.by_hash.get(key.hash as usize % HASH_GROUPS).unwrap_or(&NEVER);
-        let replicated_ms = self.replicated_ms.get(key.slot.index()).copied().unwrap_or(i64::MIN);
+        // The client of an abandoned write may have written again at the last owner, just before the slot came here.
+        let delay_ms = if wait.is_abandoned() { 0 } else { REPLICATION_DELAY_MS };
+        let replicated_ms =
+            self.replicated_ms.get(key.slot.index()).map_or(i64::MIN, |at_ms| at_ms.saturating_sub(delay_ms));
         ForgottenTimes {
             write_ms: of_slot.write_ms.min(of_hash.write_ms).max(replicated_ms),
             deletion_ms: of_slot.deletion_ms.min(of_hash.deletion_ms).max(replicated_ms),
@@ -287,7 +290,7 @@ impl WriteHistory {
     #[inline]
     pub fn record_replicated(&mut self, slot: LocalSlot, now_ms: i64) {
         self.replicated_ms.resize(self.slot_count, i64::MIN);
-        self.replicated_ms[slot.index()] = now_ms - REPLICATION_DELAY_MS;
+        self.replicated_ms[slot.index()] = now_ms;
     }
 
     /// Records a flush or purge.
@@ -307,14 +310,14 @@ impl WriteHistory {
     /// Whether a write of the key may have run that has arrived after this time.
     pub fn has_write_after(&self, key: KeyHash, time_ms: i64) -> bool {
         let after_ms = time_ms + PRECISION_MS;
-        self.forgotten(key).write_ms.max(self.purged_ms) > after_ms
+        self.forgotten(key, Wait::None).write_ms.max(self.purged_ms) > after_ms
             || self.latest_ms > after_ms
                 && self.writes_since(key, after_ms).any(|write| write.arrived_ms() > after_ms)
     }
 
     /// What the writes after an arrival have done to a key.
     pub fn later(&self, key: KeyHash, arrival: &Arrival) -> Later {
-        let times = self.forgotten(key);
+        let times = self.forgotten(key, arrival.wait);
         let after_ms = arrival.estimated_ms + PRECISION_MS;
         let mut has_deletion = times.deletion_ms > after_ms;
         let mut has_earlier_part = false;
@@ -353,6 +356,18 @@ impl WriteHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_abandoned_write_may_be_overtaken_just_before_a_hand_over() {
+        let key = KeyHash { slot: LocalSlot::FIRST, hash: 1 };
+        let mut history = WriteHistory::new(1, 1);
+        history.record_replicated(key.slot, 100);
+        let later = |wait| {
+            history.later(key, &Arrival { gateway: 0, gateway_ms: 0, estimated_ms: 0, latest_ms: 0, wait })
+        };
+        assert_eq!(later(Wait::Abandoned), Later::Forgotten { has_deletion: true });
+        assert_eq!(later(Wait::Held), Later::Nothing);
+    }
 
     #[test]
     fn a_forgotten_deletion_casts_doubt_only_on_keys_with_its_slot_and_hash() {
