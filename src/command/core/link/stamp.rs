@@ -114,6 +114,12 @@ impl LocalStamp {
         Self { arrival, seen_ms: seen_ms.map(u64::cast_signed) }
     }
 
+    /// Whether the write was read after a stall of its gateway, and so may be older than its arrival.
+    #[inline]
+    pub(crate) fn may_be_older(&self) -> bool {
+        self.seen_ms.is_some_and(|seen_ms| seen_ms < self.arrival.estimated_ms)
+    }
+
     /// The time at which the client was last seen, if it may have given up since.
     #[inline]
     pub(crate) fn unseen_since(&self, now_ms: impl FnOnce() -> u64) -> Option<i64> {
