@@ -30,7 +30,7 @@ pub enum Wait {
     None,
     /// It is sent again without a failure, as during a migration. All earlier requests of its client were done when it arrived.
     Delayed,
-    /// The same, but it was held during an outage.
+    /// It was held during an outage. All earlier requests of its client were done when it arrived.
     Held,
     /// It was held behind earlier requests of its client. It cannot be skipped, because that would place it before them.
     Queued,

@@ -85,7 +85,7 @@ fn visit_keys<'a>(spec: &Spec, args: Args<'a>, mut visit: impl FnMut(&'a [u8])) 
 /// Calls the `handler` of a write on a cluster node, and adds the write to the history.
 ///
 /// # Errors
-/// Those of the handler.
+/// Returns the error of the handler, whose write is then not recorded.
 #[inline(never)]
 pub(crate) fn call_in_order(
     cx: &mut Cx<'_>,
