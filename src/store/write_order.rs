@@ -127,7 +127,7 @@ pub enum Fate {
     EvictIfCreated,
 }
 
-/// The table. `is_cache` is true in database 0. In the other databases, a mere doubt costs no acknowledged write.
+/// The table. `is_cache` is true in database 0. In the other databases, a mere doubt costs no write whose client waits.
 pub fn fate(wait: Wait, kind: WriteKind, later: Later, is_cache: bool) -> Fate {
     use Effect::{Deleted, FoundMissing, Overwritten};
     use Later::{Forgotten, Mixed, Nothing, Purged, Replaced};

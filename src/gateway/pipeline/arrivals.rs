@@ -19,6 +19,8 @@ struct Read {
     /// The position of its end among all bytes of the connection.
     end: u64,
     time_ms: u64,
+    /// See [`Stamp::stalled_ms`].
+    stalled_ms: Option<u64>,
 }
 
 /// The times of a connection's input.
@@ -31,6 +33,8 @@ pub(super) struct Arrivals {
     stalled_since_ms: Option<u64>,
     /// The last time at which an outage has held a request, and with it all input behind that.
     outage_ms: Option<u64>,
+    /// The end of a request that is [delayed](Wait::Delayed) in the input.
+    delayed_end: Option<u64>,
     /// The stamp of the present request, and whether the session has it.
     stamp: Stamp,
     is_published: bool,
@@ -40,7 +44,7 @@ impl Arrivals {
     /// The connection may have input already, as after its move from another thread. That counts as read now.
     pub(super) fn new(now_ms: u64) -> Self {
         let stamp = Stamp { arrived_ms: now_ms, sent_ms: now_ms, ..Stamp::default() };
-        Self { last: Read { end: 0, time_ms: now_ms }, stamp, ..Self::default() }
+        Self { last: Read { time_ms: now_ms, ..Read::default() }, stamp, ..Self::default() }
     }
 
     /// Begins to execute input.
@@ -58,7 +62,7 @@ impl Arrivals {
     pub(super) fn begin_request(&mut self, session: &mut Session, later_bytes: usize) {
         if !self.is_published {
             session.stamp = Some(LocalStamp::own(self.advance(later_bytes)));
-            self.is_published = self.earlier.is_empty();
+            self.is_published = self.earlier.is_empty() && self.stamp.wait != Wait::Delayed;
         }
     }
 
@@ -69,9 +73,16 @@ impl Arrivals {
         while self.earlier.front().is_some_and(|read| read.end < end) {
             self.earlier.pop_front();
         }
-        self.stamp.arrived_ms = self.earlier.front().unwrap_or(&self.last).time_ms;
-        self.stamp.wait =
-            if Some(self.stamp.arrived_ms) < self.outage_ms { Wait::Queued } else { Wait::None };
+        let read = self.earlier.front().unwrap_or(&self.last);
+        self.stamp.arrived_ms = read.time_ms;
+        self.stamp.stalled_ms = read.stalled_ms;
+        self.stamp.wait = if Some(self.stamp.arrived_ms) < self.outage_ms {
+            Wait::Queued
+        } else if self.delayed_end.take() == Some(end) {
+            Wait::Delayed
+        } else {
+            Wait::None
+        };
         self.stamp
     }
 
@@ -92,17 +103,32 @@ impl Pipeline {
         if has_backlog && step(last.time_ms) != step(now_ms) && earlier.len() < GATEWAY_PENDING_MAX {
             earlier.push_back(*last);
         }
-        *last = Read { end: last.end + bytes as u64, time_ms: now_ms };
         *stalled_since_ms = pool.stalls.record_input(now_ms);
+        *last = Read { end: last.end + bytes as u64, time_ms: now_ms, stalled_ms: *stalled_since_ms };
+    }
+
+    /// Records that the present request, which has `later_bytes` of input behind it, waits in the input for another attempt.
+    #[cold]
+    pub fn record_delay(&mut self, later_bytes: usize) {
+        if self.is_first_request() {
+            self.arrivals.delayed_end = Some(self.arrivals.last.end.saturating_sub(later_bytes as u64));
+        }
+    }
+
+    /// Whether all earlier requests were done when the present one arrived.
+    #[inline]
+    fn is_first_request(&self) -> bool {
+        let stamp = &self.arrivals.stamp;
+        self.pending.is_empty()
+            && (stamp.sent_ms <= stamp.arrived_ms + PRECISION_MS.unsigned_abs()
+                || stamp.wait == Wait::Delayed)
     }
 
     /// Stamps a part of the present request.
     #[inline]
     pub(super) fn stamp_part(&self, part: &mut RequestPart) {
-        let stamp = self.arrivals.stamp;
-        part.is_first =
-            self.pending.is_empty() && stamp.sent_ms <= stamp.arrived_ms + PRECISION_MS.unsigned_abs();
-        part.stamp = Some(stamp);
+        part.is_first = self.is_first_request();
+        part.stamp = Some(self.arrivals.stamp);
     }
 
     /// Updates the stamp of a part for another attempt.

@@ -29,6 +29,12 @@ impl Pipeline {
         self.is_closing && self.pending.is_empty()
     }
 
+    /// Whether a request may be sent again soon.
+    #[inline]
+    pub fn has_retries(&self) -> bool {
+        self.timer.is_some() || self.notifier.has_failures.get()
+    }
+
     /// Writes the replies that have arrived, for a client that moves to another thread. If one is missing, the connection
     /// [must close](Self::must_close).
     pub fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {

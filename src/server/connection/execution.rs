@@ -306,6 +306,9 @@ impl Connection {
                 if pipeline.as_mut().is_some_and(|pipeline| pipeline.wait_until_drained()) {
                     return false;
                 }
+                if let Some(pipeline) = pipeline {
+                    pipeline.record_delay(later_bytes);
+                }
                 self.pause = Some(Box::pin(sleep(Duration::from_millis(MIGRATION_PAUSE_RETRY_MS))));
                 worker.hub.clients.set_blocked(&self.guard.client, true);
                 worker.hub.cluster.wake_when_resumed(&self.guard.client);

@@ -209,6 +209,13 @@ impl Connection {
         if self.movable.fence.as_ref().is_some_and(Fence::is_closed) {
             return NextStep::Close;
         }
+        // A write that has waited must not be tried again if its client has left in between.
+        if self.pipeline.as_ref().is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries()) {
+            self.movable.input_ended |= self.stream.has_ended();
+            if self.pause.is_some() && self.movable.input_ended && !self.movable.session.awaits_store {
+                return NextStep::Close;
+            }
+        }
         self.handle_signals(cx, scratch);
         if self.pipeline.is_some() {
             self.collect_remote_replies(cx, scratch);

@@ -132,6 +132,15 @@ impl ClientStream {
         }
     }
 
+    /// Asks the kernel whether the input of a plain TCP socket is at its end. A busy worker's reactor learns of that much later.
+    #[cold]
+    pub(crate) fn has_ended(&self) -> bool {
+        let Self::Tcp(socket) = self else { return false };
+        SockRef::from(socket)
+            .peek(&mut [MaybeUninit::uninit()])
+            .map_or_else(|error| error.kind() == io::ErrorKind::ConnectionReset, |bytes| bytes == 0)
+    }
+
     /// Closes the sending side and discards received input. If a socket is closed with unread input, the kernel
     /// sends a reset, which can destroy replies on their way to the client.
     pub(crate) fn close_gracefully(&mut self) {

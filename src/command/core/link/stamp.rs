@@ -15,6 +15,8 @@ const USUAL_DRIFT_MAX: i64 = 100;
 pub struct Stamp {
     /// When it read the write from its client.
     pub arrived_ms: u64,
+    /// The beginning of a stall of the gateway, during which the write may have waited in its socket before that.
+    pub stalled_ms: Option<u64>,
     /// When it last knew that the client was waiting. With `None`, the owner does not refuse the write as late.
     pub seen_ms: Option<u64>,
     pub sent_ms: u64,
@@ -68,7 +70,7 @@ impl GatewayClock {
         }
         let (earliest_ms, latest_ms) = if stamp.wait.is_abandoned() {
             // After a stall of the gateway, the write may be older than its read.
-            (stamp.arrived_ms.min(stamp.seen_ms.unwrap_or(u64::MAX)), bounded(stamp.arrived_ms) + offset_ms)
+            (stamp.stalled_ms.unwrap_or(stamp.arrived_ms), bounded(stamp.arrived_ms) + offset_ms)
         } else {
             let age_ms = bounded(stamp.sent_ms.saturating_sub(stamp.arrived_ms));
             (stamp.arrived_ms, sample.measured_ms - age_ms + age_ms / DRIFT_MAX + PRECISION_MS)
@@ -81,7 +83,11 @@ impl GatewayClock {
             wait: stamp.wait,
         };
         let seen_ms = stamp.seen_ms.filter(|_| !stamp.wait.is_abandoned());
-        LocalStamp { arrival, seen_ms: seen_ms.map(|seen_ms| bounded(seen_ms) + offset_ms) }
+        LocalStamp {
+            arrival,
+            seen_ms: seen_ms.map(|seen_ms| bounded(seen_ms) + offset_ms),
+            may_be_older: stamp.stalled_ms.is_some() && !stamp.wait.is_abandoned(),
+        }
     }
 }
 
@@ -95,6 +101,8 @@ fn bounded(time_ms: u64) -> i64 {
 pub struct LocalStamp {
     pub(crate) arrival: Arrival,
     seen_ms: Option<i64>,
+    /// The write was read after a stall of its gateway, and so may be older than its arrival.
+    pub(crate) may_be_older: bool,
 }
 
 impl LocalStamp {
@@ -111,13 +119,7 @@ impl LocalStamp {
         };
         // The write enters no link, so only a wait before this moment can make it late.
         let seen_ms = stamp.seen_ms.filter(|seen_ms| *seen_ms < stamp.sent_ms);
-        Self { arrival, seen_ms: seen_ms.map(u64::cast_signed) }
-    }
-
-    /// Whether the write was read after a stall of its gateway, and so may be older than its arrival.
-    #[inline]
-    pub(crate) fn may_be_older(&self) -> bool {
-        self.seen_ms.is_some_and(|seen_ms| seen_ms < self.arrival.estimated_ms)
+        Self { arrival, seen_ms: seen_ms.map(u64::cast_signed), may_be_older: stamp.stalled_ms.is_some() }
     }
 
     /// The time at which the client was last seen, if it may have given up since.

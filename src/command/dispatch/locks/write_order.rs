@@ -117,7 +117,7 @@ pub(crate) fn call_in_order(
     let effect = match kind {
         _ if result.is_err() => None,
         // No write may be skipped for one whose place in the order is unknown.
-        _ if cx.session.stamp.as_ref().is_some_and(LocalStamp::may_be_older) => Some(Effect::Edited),
+        _ if cx.session.stamp.as_ref().is_some_and(|stamp| stamp.may_be_older) => Some(Effect::Edited),
         WriteKind::Deletion | WriteKind::Overwrite if depends_on_old_value(cx, args) => Some(Effect::Created),
         WriteKind::Deletion => Some(if has_changed { Effect::Deleted } else { Effect::FoundMissing }),
         _ if !has_changed => None,

@@ -20,6 +20,8 @@ use crate::{SETTLE_MS, World, case_of};
 
 const CLIENTS: u64 = 48;
 const FAULTS: usize = 2;
+/// Time before a crash from which the messages of the victim wait until its restart.
+const UNSENT_MS: u64 = 30;
 
 /// A request without a reply.
 #[derive(Clone, Copy)]
@@ -37,6 +39,11 @@ struct CacheClient {
     rng: Rng,
     gateway: usize,
     connection: Option<Connection>,
+    /// Whether the gateway has answered on this connection.
+    has_reply: bool,
+    /// Whether the victim never learns that this client has given up, and the connections that stay open for that.
+    leaves_silently: bool,
+    left_open: Vec<Connection>,
     request: Option<InFlight>,
     /// The numbers of its last write, of the last acknowledged one, and of the last one that a surviving gateway has read.
     sent: u64,
@@ -49,6 +56,7 @@ impl CacheClient {
         let Some(connection) = &mut self.connection else {
             self.gateway = self.rng.below(world.hosts.len() as u64) as usize;
             self.connection = world.hosts[self.gateway].connect();
+            self.has_reply = false;
             return;
         };
         let Some(request) = self.request else {
@@ -68,7 +76,8 @@ impl CacheClient {
         match connection.poll_reply() {
             Poll::Pending if world.now_ms() < request.deadline_ms => return,
             Poll::Pending | Poll::Ready(None) => {
-                self.connection = None;
+                let stays_open = std::mem::take(&mut self.leaves_silently) && self.gateway == victim;
+                self.left_open.extend(self.connection.take().filter(|_| stays_open));
                 self.has_quit = self.quits;
                 if request.writes && self.gateway != victim {
                     self.abandoned = self.sent;
@@ -81,6 +90,7 @@ impl CacheClient {
 
     fn check_reply(&mut self, reply: &Frame, writes: bool) {
         let reply = reply.to_string();
+        self.has_reply = true;
         assert!(!reply.starts_with('-'), "G3, {}: {reply}", self.key);
         if writes {
             self.acknowledged = self.sent;
@@ -118,6 +128,9 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
             rng: Rng::seeded(scenario.world.rng.next_u64()),
             gateway: 0,
             connection: None,
+            has_reply: false,
+            leaves_silently: false,
+            left_open: Vec::new(),
             request: None,
             sent: 0,
             acknowledged: 0,
@@ -128,13 +141,27 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
         assert!(clients.iter().all(|client| client.acknowledged > 0));
         // A short freeze causes no failover.
         let outage_ms = scenario.world.rng.below(FREEZE_MS);
+        let [victim, others @ ..] = [scenario.victim, scenario.survivors[0], scenario.survivors[1]]
+            .map(|number| scenario.world.hosts[number].name.clone());
         if scenario.kills {
+            // Otherwise the replicas would get all that the victim has sent, and no crash could undo a write.
+            for other in &others {
+                scenario.world.sim.hold(victim.as_str(), other.as_str());
+            }
+            run_clients(&mut scenario, &mut clients, UNSENT_MS);
             scenario.fail();
         } else {
+            // Only a node that is declared dead can know that such clients have left. A suspended machine accepts no new ones.
+            for client in &mut clients {
+                client.leaves_silently = outage_ms > 3 * NODE_TIMEOUT_MS && client.has_reply;
+            }
             scenario.world.freeze(scenario.victim, outage_ms);
         }
         run_clients(&mut scenario, &mut clients, outage_ms);
         if scenario.kills {
+            for other in &others {
+                scenario.world.sim.release(victim.as_str(), other.as_str());
+            }
             scenario.world.hosts[scenario.victim].restart(&mut scenario.world.sim);
         }
         run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS);

@@ -143,6 +143,61 @@ pub fn a_write_in_a_socket_does_not_undo_a_later_one(seed: u64) {
     scenario.check_tagged(&tag, "HGET @hash field\nMGET @a @b @old", &[r#""2""#, values]);
 }
 
+/// The first write waits in a stalled gateway, which reads it only after the second has arrived at another one.
+pub fn no_write_is_skipped_for_the_old_input_of_a_stalled_gateway(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let stalled = scenario.victim;
+    let next = scenario.survivors[1];
+    let owner = case_of(seed / 2, &[scenario.survivors[0], stalled]);
+    let key = scenario.tag_of(owner);
+    let [mut first, mut second] = [stalled, next].map(|number| scenario.connect(number));
+    for client in [&mut first, &mut second] {
+        scenario.check(client, &format!("SET {key} 0"), &["OK"]);
+    }
+    scenario.world.pass(2 * DELIVERY_MS);
+    scenario.world.hosts[stalled].is_busy = true;
+    scenario.world.pass(DELIVERY_MS);
+    first.send(&format!("SET {key} 1"));
+    scenario.world.pass(2 * DELIVERY_MS);
+    drop(first);
+    // A slow link lets the first write run before the second.
+    let [one, other] = [next, owner].map(|number| scenario.world.hosts[number].name.clone());
+    scenario.world.sim.hold(one.as_str(), other.as_str());
+    second.send(&format!("SET {key} 2"));
+    scenario.world.pass(DELIVERY_MS);
+    scenario.world.hosts[stalled].is_busy = false;
+    scenario.world.pass(DELIVERY_MS);
+    scenario.check(&mut scenario.connect(owner), &format!("GET {key}"), &[r#""1""#]);
+    scenario.world.sim.release(one.as_str(), other.as_str());
+    assert_eq!(scenario.reply(&mut second), "OK");
+    scenario.check(&mut second, &format!("GET {key}"), &[r#""2""#]);
+}
+
+/// The gateway has not noticed yet that the first client has left.
+pub fn a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one(seed: u64) {
+    let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
+    let key = scenario.tag_of(scenario.survivors[0]);
+    scenario.fail();
+    scenario.wait_for_failover();
+    let Scenario { world, victim, survivors, .. } = &mut scenario;
+    let joining = world.hosts[*victim].name.clone();
+    let others: Vec<String> = survivors.iter().map(|number| world.hosts[*number].name.clone()).collect();
+    for other in &others {
+        world.sim.hold(joining.as_str(), other.as_str());
+    }
+    world.hosts[*victim].restart(&mut world.sim);
+    world.pass(DELIVERY_MS);
+    let mut first = scenario.connect(scenario.victim);
+    first.send(&format!("SET {key} 1"));
+    scenario.world.pass(2 * DELIVERY_MS);
+    scenario.check_at_survivor(&format!("SET {key} 2"), &["OK"]);
+    for other in &others {
+        scenario.world.sim.release(joining.as_str(), other.as_str());
+    }
+    assert_eq!(scenario.reply(&mut first), "OK");
+    scenario.check_at_survivor(&format!("GET {key}"), &[r#""2""#]);
+}
+
 pub fn too_many_abandoned_invalidations_cause_misses_and_no_old_values(seed: u64) {
     let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
     let [tag, filler] = scenario.tags_of(scenario.victim);
