@@ -4,6 +4,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
+use larder::command::core::hot_keys::HotKeys;
 use larder::command::core::registry;
 use larder::config::Config;
 
@@ -41,6 +42,21 @@ fn warm(server: &mut EmbeddedServer, read: &str) -> Frame {
     server.line(read)
 }
 
+/// Each server hashes keys differently. In one of 256, two given keys replace each other among a worker's hot keys.
+fn server_that_remembers(keys: &[&str]) -> EmbeddedServer {
+    loop {
+        let server = EmbeddedServer::with_manual_clock(Config::default());
+        let hash = |key: &str| server.hub.keyspace.shard_map().hash(key.as_bytes());
+        let hot_keys = HotKeys::default();
+        for key in keys {
+            hot_keys.insert(hash(key));
+        }
+        if keys.iter().all(|key| hot_keys.contains(hash(key))) {
+            return server;
+        }
+    }
+}
+
 /// Runs a read while another reader holds all shards. With an exclusive lock, it would never end.
 fn read_beside_another_reader(server: &mut EmbeddedServer, read: &str) -> Frame {
     let keyspace = server.hub.keyspace.clone();
@@ -64,7 +80,7 @@ fn read_beside_another_reader(server: &mut EmbeddedServer, read: &str) -> Frame 
 #[test]
 fn reads_of_hot_keys_do_not_wait_for_other_readers() {
     for rule in ["PING", "PREFIX SET \"\" GUARD yes"] {
-        let mut server = EmbeddedServer::with_manual_clock(Config::default());
+        let mut server = server_that_remembers(&["string", "other", "hash"]);
         for line in [rule].into_iter().chain(WRITES) {
             server.line(line);
         }
