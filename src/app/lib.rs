@@ -17,6 +17,7 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use crate::cluster::snapshot::ProgressReports;
+use larder_base::budget::safe_limit_bytes;
 use larder_base::clock::Clock;
 use larder_base::rng::Rng;
 use larder_base::text::human_memory;
@@ -194,11 +195,14 @@ fn maxmemory_warning(maxmemory_bytes: u64, available_bytes: Option<u64>) -> Opti
     if (1..PLAUSIBLE_BYTES).contains(&maxmemory_bytes) {
         return Some(format!("maxmemory is only {maxmemory_bytes} bytes; add a unit, as in 64mb"));
     }
-    let available_bytes = available_bytes.filter(|available| *available < maxmemory_bytes)?;
+    let available_bytes =
+        available_bytes.filter(|available| safe_limit_bytes(*available) < maxmemory_bytes)?;
     Some(format!(
-        "maxmemory is {}, but only {} is available: the kernel may kill this process; lower maxmemory",
+        "maxmemory is {}, but only {} is available, and the process needs more than its data: the kernel may kill it; \
+         lower maxmemory to {}mb, or set it to auto",
         human_memory(maxmemory_bytes),
-        human_memory(available_bytes)
+        human_memory(available_bytes),
+        safe_limit_bytes(available_bytes) >> 20
     ))
 }
 
@@ -388,7 +392,8 @@ mod tests {
             maxmemory_warning(100 << 30, machine)
                 .is_some_and(|text| text.contains("100.00G") && text.contains("8.00G"))
         );
-        for sound in [(0, machine), (64 << 20, machine), (8 << 30, machine), (100 << 30, None)] {
+        assert!(maxmemory_warning(7 << 30, machine).is_some_and(|text| text.contains("to 6118mb")));
+        for sound in [(0, machine), (64 << 20, machine), (6118 << 20, machine), (100 << 30, None)] {
             assert_eq!(maxmemory_warning(sound.0, sound.1), None, "{sound:?}");
         }
     }

@@ -8,10 +8,11 @@
 //! limits   shared fixed bounds               cpu_yield    cooperative yielding during long work
 //! crc64    checksum of DUMP and RDB files    file         creates files with safe modes
 //! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
-//! rules/   options for keys with a prefix
+//! rules/   options for keys with a prefix    budget       the rules of memory
 //! ```
 #![warn(unreachable_pub)]
 
+pub mod budget;
 pub mod clock;
 pub mod cpu_yield;
 pub mod crc64;

@@ -48,10 +48,6 @@ pub const READ_BYTES: usize = 128 * 1024;
 pub const READ_MIN_BYTES: usize = 4 * 1024;
 /// Least growth of a connection's own input buffer.
 pub const READ_GROWTH_BYTES: usize = 16 * 1024;
-/// Bytes of a request that must have arrived before it is admitted for a large value. So a length alone reserves nothing.
-pub const ADMISSION_INPUT_MIN_BYTES: usize = 16 * 1024;
-/// Interval at which a request that waits for its admission checks whether the admitted ones have stalled.
-pub const ADMISSION_RETRY_MS: u64 = 500;
 /// Requests of one connection that run before its worker serves others.
 pub const YIELD_AFTER_REQUESTS: usize = 256;
 /// Execution time after which a connection yields to others. It may be exceeded by the requests of one prefetch
@@ -357,16 +353,3 @@ pub const GATEWAY_TICK_MS: u64 = 100;
 pub const GATEWAY_READ_BYTES: usize = 64 * 1024;
 /// Memory of the abandoned invalidations of one worker.
 pub const GATEWAY_ABANDONED_BYTES: usize = 8 * 1024 * 1024;
-
-/// The least default for client buffers and for a Lua heap. So much comes on top of `maxmemory` and its ceiling.
-pub const BUFFER_MIN_BYTES: u64 = 16 << 20;
-const BUFFER_MAX_BYTES: u64 = 64 << 20;
-
-/// The default limit for client buffers and for a Lua heap: a quarter of `maxmemory`, within 16 to 64 MB.
-#[inline]
-pub fn buffer_bytes(maxmemory_bytes: u64) -> u64 {
-    if maxmemory_bytes == 0 {
-        return BUFFER_MAX_BYTES;
-    }
-    (maxmemory_bytes / 4).clamp(BUFFER_MIN_BYTES, BUFFER_MAX_BYTES)
-}

@@ -41,8 +41,12 @@ pub fn place(table: &SlotTable) -> Placement {
             targets[number] = owner;
         }
     }
-    let mut placement =
-        Placement { targets: assignments(&targets), owners: assignments(&owners), known: table.version };
+    let mut placement = Placement {
+        targets: assignments(&targets),
+        owners: assignments(&owners),
+        known: table.version,
+        now_ms: 0,
+    };
     databases::extend_placement(table, &mut placement);
     placement
 }
@@ -351,7 +355,10 @@ mod tests {
             for number in 0..10 {
                 announce(&mut table, number, MembershipState::Draining);
                 settle(&mut table);
-                commit(&mut table, &TableChange::Leave { id: member(number).id, incarnation: 1 });
+                commit(
+                    &mut table,
+                    &TableChange::Leave { id: member(number).id, incarnation: 1, may_return: false },
+                );
                 commit(&mut table, &TableChange::Join(member(5 + number)));
                 settle(&mut table);
             }

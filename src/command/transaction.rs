@@ -17,7 +17,7 @@ use crate::core::registry::Command;
 use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{
-    ALLOW_BUSY, DENYOOM, FAST, LOADING, MAY_REPLICATE, NOSCRIPT, SKIP_SLOWLOG, STALE, WRITE,
+    ALLOW_BUSY, DENYOOM, FAST, LOADING, MAY_REPLICATE, NOSCRIPT, READONLY, SKIP_SLOWLOG, STALE, WRITE,
 };
 use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
@@ -222,9 +222,8 @@ fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
         let bytes = expansions.entry(args.get(1).unwrap_or_default()).or_default();
         *bytes = estimate.max(*bytes);
     }
-    !cx.hub
-        .keyspace
-        .is_slight(expansions.into_values().fold(written_bytes(transaction), usize::saturating_add))
+    expansions.into_values().fold(written_bytes(transaction), usize::saturating_add)
+        > cx.hub.keyspace.ledger.budget().slight() as usize
 }
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.
@@ -238,7 +237,7 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) ->
     let keyspace = &cx.hub.keyspace;
     cx.worker.has_exec_found_no_room = (grows || has_script)
         && keyspace.is_full_for(cx.session.db)
-        && keyspace.evict_for(cx.data.shard_map().any_shard(0), 0).is_err();
+        && keyspace.reclaimer(cx.data.shard_map().any_shard(0)).before_write(0).is_err();
     if grows && cx.worker.has_exec_found_no_room { Err(Error::OutOfMemory) } else { Ok(()) }
 }
 
@@ -251,6 +250,11 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     }
     let start = cx.reply.mark();
     cx.reply.array(transaction.queue.len());
+    let is_read = transaction
+        .queue
+        .iter()
+        .all(|(command, _)| command.spec.has(READONLY) && command.spec.script.is_none());
+    cx.reply.set_is_read(is_read);
     let replies_on = cx.session.reply_mode == ReplyMode::On;
     for (command, args) in &transaction.queue {
         let mark = cx.reply.mark();
@@ -268,13 +272,17 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         if is_silent {
             keep_pushes(cx, mark);
         }
-        cx.reply.enforce_limit(start);
+        // Without a write, the values that the reply shares are all in the store.
+        if !is_read || cx.reply.limit_bytes().is_some_and(|limit| cx.reply.memory_bytes() > limit) {
+            cx.reply.enforce_limit(start);
+        }
         if let Err(error) = locks::check_slot_kept(cx) {
             cx.reply.truncate_to(start);
             return Err(error);
         }
     }
-    Ok(())
+    // The transaction and its watched keys must stay for a retry, so this cannot be left to the caller.
+    if cx.reply.has_grown() { cx.claim_reply_memory(start) } else { Ok(()) }
 }
 
 /// After the transaction has turned replies off: drops the last command's reply, but keeps push messages.

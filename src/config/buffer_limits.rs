@@ -1,54 +1,63 @@
 //! Limits for memory outside of the store, whose defaults follow `maxmemory`.
 
+use std::sync::LazyLock;
+
+use crate::container;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::{Value, parse_memory};
-use larder_base::limits::buffer_bytes;
+use larder_base::budget::Budget;
 
 /// The value of `maxmemory-clients`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClientsLimit {
-    /// Bytes, or percent of `maxmemory`.
-    amount: u64,
-    is_percentage: bool,
+pub enum ClientsLimit {
+    /// The margin of the [`Budget`], and memory that the data leaves free.
+    #[default]
+    Auto,
+    Bytes(u64),
+    /// Of `maxmemory`.
+    Percent(u64),
 }
 
 impl ClientsLimit {
-    /// The limit for this `maxmemory`; 0 for none.
+    /// The memory that clients may always have with this `maxmemory`; 0 for no limit.
     #[inline]
-    pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
-        match self.is_percentage {
-            true if self.amount == 0 || maxmemory_bytes == 0 => 0,
-            // A percentage of a small `maxmemory` would not admit ordinary pipelines.
-            true => (maxmemory_bytes / 100 * self.amount).max(buffer_bytes(maxmemory_bytes)),
-            false => self.amount,
+    pub fn bytes(self, maxmemory_bytes: u64) -> u64 {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            Self::Percent(percent) => maxmemory_bytes / 100 * percent,
+            Self::Auto if maxmemory_bytes == 0 => 0,
+            Self::Auto => Budget::of(maxmemory_bytes).margin().cast_unsigned(),
         }
     }
 }
 
 impl Value for ClientsLimit {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        let share = text.strip_suffix('%').map(str::parse::<u64>);
-        self.amount = match (&share, parse_memory(text)) {
-            (Some(Ok(percent @ 0..=100)), _) => *percent,
+        *self = match (text.strip_suffix('%').map(str::parse::<u64>), parse_memory(text)) {
+            _ if text.eq_ignore_ascii_case("auto") => Self::Auto,
+            (Some(Ok(percent @ 0..=100)), _) => Self::Percent(percent),
             (Some(Ok(_)), _) => {
                 return Err(InvalidValue::new("percentage argument must be less or equal to 100"));
             }
-            (None, Some(bytes)) => bytes,
+            (None, Some(bytes)) => Self::Bytes(bytes),
             _ => {
                 return Err(InvalidValue::new("argument must be a memory or percent value"));
             }
         };
-        self.is_percentage = share.is_some();
         Ok(())
     }
 
     fn print(&self, _: &ValueKind) -> String {
-        format!("{}{}", self.amount, if self.is_percentage { "%" } else { "" })
+        match self {
+            Self::Auto => "auto".to_owned(),
+            Self::Bytes(bytes) => bytes.to_string(),
+            Self::Percent(percent) => format!("{percent}%"),
+        }
     }
 
     fn expects(_: &ValueKind) -> String {
-        String::from("a memory size or a percentage")
+        String::from("`auto`, a memory size or a percentage")
     }
 }
 
@@ -57,10 +66,12 @@ impl Value for ClientsLimit {
 pub struct ScriptsLimit(Option<u64>);
 
 impl ScriptsLimit {
-    /// The limit for this `maxmemory`.
+    /// The limit for this `maxmemory`. Without that, it follows the memory of the machine.
     #[inline]
     pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
-        self.0.unwrap_or_else(|| buffer_bytes(maxmemory_bytes))
+        static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(|| container::memory_bytes().unwrap_or(0));
+        let base_bytes = if maxmemory_bytes == 0 { *MACHINE_BYTES } else { maxmemory_bytes };
+        self.0.unwrap_or_else(|| Budget::of(base_bytes).margin().cast_unsigned())
     }
 }
 

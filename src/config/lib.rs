@@ -17,7 +17,7 @@
 //! - [`container`]: name, memory limit and cores of this machine or container
 #![warn(unreachable_pub)]
 
-mod buffer_limits;
+pub mod buffer_limits;
 pub mod choices;
 pub mod container;
 pub mod environment;

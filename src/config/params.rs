@@ -149,13 +149,13 @@ parameters! {
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");
     }
     "Memory" {
-        /// Memory limit for data and clients: bytes, or a percentage of the container's or machine's memory. 0 for
-        /// no limit. When it is reached, `maxmemory-policy` selects the keys to evict.
-        maxmemory: MemoryLimit = Param::typed("maxmemory", "75%").mutable();
+        /// Memory limit for the data: bytes, or a percentage of the container's or machine's memory. 0 for no limit. `auto` is
+        /// the most with which the whole process fits: 75 % less 26 MB. At the limit, `maxmemory-policy` selects the keys to evict.
+        maxmemory: MemoryLimit = Param::typed("maxmemory", "auto").mutable();
         /// Limit for the buffers, transactions, subscriptions, scripts and tracked keys of all clients together: bytes,
-        /// or a percentage of `maxmemory` but at least a quarter of it, within 16 to 64 MB. 0 for no limit. Beyond it, the
-        /// largest clients are disconnected.
-        maxmemory_clients: ClientsLimit = Param::typed("maxmemory-clients", "10%").mutable();
+        /// or a percentage of `maxmemory`. 0 for no limit. `auto` is an eighth of `maxmemory` and 12 MB, and more while the cache has
+        /// room. Near the limit, large requests and replies wait. Beyond it, the largest clients are disconnected.
+        maxmemory_clients: ClientsLimit = Param::typed("maxmemory-clients", "auto").mutable();
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "allkeys-lru").mutable();
@@ -218,7 +218,7 @@ parameters! {
         busy_reply_threshold: u64 = Param::integer("busy-reply-threshold", 0, i64::MAX, "5000")
             .alias(&["lua-time-limit"]).mutable();
         /// Maximum memory for the scripts of one worker; a script that exceeds it is aborted with an error. `auto` is
-        /// a quarter of `maxmemory`, within 16 to 64 MB.
+        /// an eighth of `maxmemory` and 12 MB.
         lua_memory_limit: ScriptsLimit = Param::memory("lua-memory-limit", LUA_LIMIT_MIN, SIZE_MAX, "auto").mutable();
     }
     "Event notification" {
@@ -460,7 +460,7 @@ parameters! {
         appendfsync: AppendFsync = Param::typed("appendfsync", "everysec").mutable().ineffective();
         /// Always `no`: there is no append-only file.
         appendonly: Fixed = Param::only("appendonly", "no", "a cache has no append-only file").mutable();
-        /// No effect: the allocator limits fragmentation.
+        /// No effect: defragmentation is always on.
         activedefrag: bool = Param::typed("activedefrag", "no").mutable().ineffective();
         /// Always `no`: run the server in the background with a supervisor or a container.
         daemonize: Fixed = Param::only("daemonize", "no", "use a supervisor or a container");

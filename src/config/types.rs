@@ -6,6 +6,7 @@
 use crate::container;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
+use larder_base::budget::safe_limit_bytes;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use toml_edit::{Array, Value as Toml};
 
@@ -261,17 +262,25 @@ impl Value for Fixed {
     }
 }
 
-/// A memory limit: bytes, or a percentage of the available memory. 0 for no limit.
+/// A memory limit: bytes, a percentage of the available memory, or `auto`. 0 for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryLimit {
     bytes: u64,
-    percent: Option<u8>,
+    source: LimitSource,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum LimitSource {
+    #[default]
+    Bytes,
+    Percent(u8),
+    Auto,
 }
 
 impl MemoryLimit {
     /// A limit in bytes; 0 for none.
     pub const fn of_bytes(bytes: u64) -> Self {
-        Self { bytes, percent: None }
+        Self { bytes, source: LimitSource::Bytes }
     }
 
     /// The limit in bytes; 0 for none. A percentage is resolved when it is parsed.
@@ -280,15 +289,23 @@ impl MemoryLimit {
         self.bytes
     }
 
-    fn resolve(percent: u8) -> Result<Self, InvalidValue> {
+    fn resolve(source: LimitSource) -> Result<Self, InvalidValue> {
         let available = container::memory_bytes()
             .ok_or_else(|| InvalidValue::new("cannot determine total memory; set maxmemory in bytes"))?;
-        Ok(Self { bytes: (u128::from(available) * u128::from(percent) / 100) as u64, percent: Some(percent) })
+        let bytes = match source {
+            LimitSource::Percent(percent) => (u128::from(available) * u128::from(percent) / 100) as u64,
+            LimitSource::Bytes | LimitSource::Auto => safe_limit_bytes(available),
+        };
+        Ok(Self { bytes, source })
     }
 }
 
 impl Value for MemoryLimit {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+        if text.eq_ignore_ascii_case("auto") {
+            *self = Self::resolve(LimitSource::Auto)?;
+            return Ok(());
+        }
         let Some(number) = text.strip_suffix('%') else {
             let bytes = parse_memory(text)
                 .ok_or_else(|| InvalidValue::new("argument must be a memory value or a percentage"))?;
@@ -296,7 +313,7 @@ impl Value for MemoryLimit {
             return Ok(());
         };
         match number.parse::<u8>() {
-            Ok(percent @ 1..=100) => *self = Self::resolve(percent)?,
+            Ok(percent @ 1..=100) => *self = Self::resolve(LimitSource::Percent(percent))?,
             _ => {
                 return Err(InvalidValue::new("percentage argument must be between 1 and 100"));
             }
@@ -309,14 +326,15 @@ impl Value for MemoryLimit {
     }
 
     fn toml(&self, _: &ValueKind) -> Toml {
-        match self.percent {
-            Some(percent) => Toml::from(format!("{percent}%")),
-            None => toml_memory(self.bytes),
+        match self.source {
+            LimitSource::Auto => Toml::from("auto"),
+            LimitSource::Percent(percent) => Toml::from(format!("{percent}%")),
+            LimitSource::Bytes => toml_memory(self.bytes),
         }
     }
 
     fn expects(_: &ValueKind) -> String {
-        String::from("a memory size such as `64mb`, or a percentage such as `75%`")
+        String::from("`auto`, a memory size such as `64mb`, or a percentage such as `75%`")
     }
 }
 

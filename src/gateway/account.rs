@@ -33,10 +33,10 @@ impl Account {
 
     /// The longest further reply that fits. Replies that will be copied may fill only half of the limit.
     pub(crate) fn room_bytes(&self, is_copied: bool) -> usize {
-        if self.client.is_gone() {
+        if self.client.is_killed() {
             return SHORT_REPLY_BYTES;
         }
-        let limit_bytes = self.hub.config.load().clients_limit_bytes() as usize;
+        let limit_bytes = self.hub.forwarded_limit_bytes(&self.hub.config.load());
         if limit_bytes == 0 || self.client.has(flag::NO_EVICT) {
             return usize::MAX;
         }
@@ -47,7 +47,7 @@ impl Account {
     /// Updates the client's share at once, which may evict it or others. Otherwise its connection does that when it
     /// waits. The caller holds no lock.
     pub(crate) fn report(&self) {
-        self.hub.count_client_memory(&self.client, self.hub.config.load().clients_limit_bytes());
+        self.hub.count_client_memory(&self.client, &self.hub.config.load());
     }
 }
 

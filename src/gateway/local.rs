@@ -15,7 +15,6 @@ use larder_command::core::session::Session;
 use larder_command::dispatch::execute::{CommandOutcome, execute};
 use larder_command::transaction;
 use larder_hub::clients::{Client, flag};
-use larder_hub::events::action::Cause;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_framing::ReplyFramer;
 use larder_resp::request::{RequestLimits, Scan, Scanner};
@@ -73,12 +72,7 @@ pub(crate) fn run_locally(
         if reply.exceeds_limit() {
             if may_have_messages {
                 // The client must not miss the messages behind the reply without notice.
-                context.worker.hub.record_cut_off(
-                    &session.client,
-                    Cause::ClientsMemory,
-                    reply.pending_bytes(),
-                );
-                context.worker.hub.clients.evict_client(&session.client);
+                context.worker.hub.evict_client(&session.client, reply.pending_bytes());
             }
             reply.discard();
             reply.error(&REPLY_TOO_LARGE);

@@ -71,7 +71,8 @@ impl Hub {
             let status = if self.cluster.is_enabled() { HealthStatus::Degraded } else { HealthStatus::Down };
             return Some(Health::new(status, format!("{subject} is shutting down"), "wait for its end"));
         }
-        if self.config.load().maxmemory_policy == EvictionPolicy::NoEviction && self.keyspace.is_over_limit()
+        if self.config.load().maxmemory_policy == EvictionPolicy::NoEviction
+            && self.keyspace.ledger.budget().excess() > 0
         {
             return degraded(
                 format!("{subject} is full and rejects writes"),

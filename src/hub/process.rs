@@ -1,11 +1,14 @@
 //! State of this server process.
 
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::Hub;
-use crate::memory::headroom::MemoryHeadroom;
+use crate::memory::admission::Admissions;
+use crate::memory::grants::Grants;
 use crate::memory::import_monitor::ImportMonitor;
+use crate::memory::resident::ResidentMemory;
+use larder_base::lock::Mutex;
 
 /// Identity of this process, and settings that end with it.
 pub struct ProcessState {
@@ -15,8 +18,12 @@ pub struct ProcessState {
     pub started_ms: u64,
     /// The first port for clients, once it is bound.
     pub client_port: OnceLock<u16>,
-    pub memory_headroom: MemoryHeadroom,
+    pub resident: ResidentMemory,
+    /// The number of evicted keys at the last check of the memory.
+    pub(crate) checked_evictions: AtomicU64,
     pub import_monitor: ImportMonitor,
+    pub(crate) admissions: Admissions,
+    pub(crate) grants: Mutex<Grants>,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
     pub background_paused: AtomicBool,
 }
@@ -28,8 +35,11 @@ impl ProcessState {
             run_id,
             started_ms,
             client_port: OnceLock::new(),
-            memory_headroom: MemoryHeadroom::with_current_baseline(),
+            resident: ResidentMemory::with_current_baseline(),
+            checked_evictions: AtomicU64::new(0),
             import_monitor: Default::default(),
+            admissions: Admissions::default(),
+            grants: Mutex::default(),
             background_paused: AtomicBool::new(false),
         }
     }

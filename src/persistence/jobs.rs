@@ -18,6 +18,7 @@ use crate::upgrade::Program;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+use larder_hub::memory::allocator;
 
 /// Longest time between two checks. The conditions of `save` are in seconds.
 const CHECK: Duration = Duration::from_secs(1);
@@ -71,7 +72,11 @@ impl JobRunner {
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
-    match thread::Builder::new().name(name.to_owned()).spawn(work) {
+    let run = || {
+        allocator::use_arena_of_values();
+        work();
+    };
+    match thread::Builder::new().name(name.to_owned()).spawn(run) {
         Ok(thread) => Some(thread),
         Err(error) => {
             error!("cannot start a thread: {error}");

@@ -22,6 +22,7 @@ use larder_command::data::access::thresholds;
 use larder_command::import_client::ImportClient;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::LoadStatus;
+use larder_hub::memory::allocator;
 use larder_rdb::item::{self, Format, FormatError, HEADER_BYTES, Item, KeyRecord};
 use larder_rdb::reader::{Batch, BatchReader, ReadError};
 use larder_rdb::section::{self, Section, SectionReader, Trailer};
@@ -141,7 +142,10 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         for number in 1..config.worker_count() {
             let builder = thread::Builder::new().name(format!("larder-load-{number}"));
             // The other threads do the work of one that cannot start.
-            drop(builder.spawn_scoped(scope, || while loader.load_next() {}));
+            drop(builder.spawn_scoped(scope, || {
+                allocator::use_arena_of_values();
+                while loader.load_next() {}
+            }));
         }
         while loader.load_next() {}
     });

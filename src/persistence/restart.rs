@@ -159,7 +159,6 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     let Some(Snapshot { file, bytes, path }) = snapshot else { return Ok(None) };
     let loaded = LoadedFile { path };
     info!("loading {} ({})", loaded.name(), human_memory(bytes));
-    hub.keyspace.begin_restore();
     let Loaded { node, skipped, error, is_outdated, unknown_level, .. } = load::load(hub, &file, bytes);
     if let Some(level) = unknown_level {
         bail!("{}: {level}", loaded.name());
@@ -188,10 +187,9 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     Ok(node.map(|node| RestoredNode { node, file: loaded }))
 }
 
-/// Serves all keys. A cluster node must have started, so that it knows which of them are copies.
+/// Serves all keys.
 pub fn end_load(hub: &Hub) {
     hub.keyspace.start_flash();
-    hub.keyspace.end_restore();
     hub.persistence.set(Restriction::Loading, false);
 }
 

@@ -1,34 +1,35 @@
 //! The buffer of a long request, which the request's value keeps instead of a copy.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 /// A connection's input while its requests run. Clones share it.
 #[derive(Clone, Debug)]
-pub struct LongInput(Arc<Vec<u8>>);
+pub struct LongInput {
+    bytes: Bytes,
+    capacity: usize,
+}
 
 impl LongInput {
     pub fn new(input: Vec<u8>) -> Self {
-        Self(Arc::new(input))
+        Self { capacity: input.capacity(), bytes: input.into() }
     }
 
     /// Bytes that are allocated for the buffer.
     pub fn capacity(&self) -> usize {
-        self.0.capacity()
+        self.capacity
     }
 
     /// An argument that keeps the whole buffer allocated; `None` if it lies elsewhere.
     pub fn share(&self, argument: &[u8]) -> Option<Bytes> {
-        let is_inside = self.0.as_ptr_range().contains(&argument.as_ptr());
-        is_inside.then(|| Bytes::from_owner(self.clone()).slice_ref(argument))
+        let is_inside = self.bytes.as_ptr_range().contains(&argument.as_ptr());
+        is_inside.then(|| self.bytes.slice_ref(argument))
     }
 
     /// Returns the buffer and the position of its first unused byte. If a value has kept the buffer, the result is a copy
     /// of the unused bytes.
     pub fn into_rest(self, used_bytes: usize) -> (Vec<u8>, usize) {
-        match Arc::try_unwrap(self.0) {
-            Ok(input) => (input, used_bytes),
+        match self.bytes.try_into_mut() {
+            Ok(input) => (input.into(), used_bytes),
             Err(kept) => (kept[used_bytes..].to_vec(), 0),
         }
     }
@@ -36,6 +37,6 @@ impl LongInput {
 
 impl AsRef<[u8]> for LongInput {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }

@@ -9,6 +9,8 @@ use larder_base::limits;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
+/// A buffer grows to its limit at once if that is at most this many times larger.
+const LAST_STEP_FACTOR: usize = 8;
 /// Slices to copy per step of [`Output::take_into`].
 const TAKEN_SLICES_MAX: usize = 64;
 
@@ -26,6 +28,22 @@ pub struct OutputMark {
 struct SharedSegment {
     at: u64,
     bytes: Bytes,
+    owner: Owner,
+}
+
+/// Who pays for the memory of a shared value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Owner {
+    Output,
+    Store,
+    /// As `Store`, after [`Output::lend_stored`].
+    Lender,
+}
+
+impl SharedSegment {
+    fn stored_bytes(&self) -> usize {
+        if self.owner == Owner::Output { 0 } else { self.bytes.len() }
+    }
 }
 
 /// The pending output of a connection.
@@ -41,14 +59,23 @@ pub struct Output {
     shared_head: usize,
     /// Unsent bytes of shared values.
     shared_pending: usize,
+    /// Length of the shared values that belong to the store.
+    stored_bytes: usize,
     /// Shared values sent since the connection began.
     shared_dropped: u64,
     /// Positions of the error lines that are not taken yet, ascending and counted as in [`OutputMark`].
     errors: Vec<u64>,
     /// Bound of the pending bytes for [`Output::make_room`]; 0 for none.
     pub limit_bytes: usize,
+    /// A lower bound, which holds while `is_read`; 0 for none.
+    pub(crate) read_limit_bytes: usize,
+    pub(crate) is_read: bool,
     /// Output was left out because of that bound, so the rest must not be sent.
     pub is_truncated: bool,
+    /// The length of what was left out.
+    pub(crate) omitted_bytes: usize,
+    /// The output has taken memory, or has tried to, since this was last reset.
+    pub(crate) has_grown: bool,
 }
 
 impl Output {
@@ -68,11 +95,19 @@ impl Output {
 
     #[cold]
     fn grow(&mut self, additional_bytes: usize) -> bool {
-        let room = Some(self.limit_bytes).filter(|limit| *limit != 0).unwrap_or(usize::MAX);
+        let limit_bytes =
+            if self.is_read && self.read_limit_bytes != 0 { self.read_limit_bytes } else { self.limit_bytes };
+        let room = Some(limit_bytes).filter(|limit| *limit != 0).unwrap_or(usize::MAX);
         let room = room.saturating_sub(self.copied.len() - self.head);
         self.is_truncated |= additional_bytes > room;
-        if !self.is_truncated {
-            self.copied.reserve_exact(self.copied.len().clamp(additional_bytes, room));
+        self.has_grown = true;
+        if self.is_truncated {
+            self.omitted_bytes += additional_bytes;
+        } else {
+            // Growth needs the old and the new buffer at once. So the last step comes early, and its untouched pages cost nothing.
+            let length = self.copied.len();
+            let step = if length > room / LAST_STEP_FACTOR { room } else { length.max(additional_bytes) };
+            self.copied.reserve_exact(step);
         }
         !self.is_truncated
     }
@@ -132,6 +167,7 @@ impl Output {
         self.errors.truncate(self.first_error_since(mark));
         for segment in self.shared.drain(shared..) {
             self.shared_pending -= segment.bytes.len();
+            self.stored_bytes -= segment.stored_bytes();
         }
     }
 
@@ -161,9 +197,10 @@ impl Output {
         self.copied.capacity() + self.shared_pending
     }
 
-    /// Sent bytes whose memory is still in use, because the rest of their buffer is pending.
-    pub fn sent_bytes(&self) -> usize {
-        self.head + self.shared_head
+    /// The memory of the output, without the values of the store. Sent bytes count until their buffer is freed.
+    pub fn memory_bytes(&self) -> usize {
+        let shared_bytes = self.shared_pending + self.shared_head - self.stored_bytes;
+        self.copied.len() + shared_bytes + self.shared.len() * size_of::<SharedSegment>()
     }
 
     /// All pending output, if it has no shared value.
@@ -238,6 +275,7 @@ impl Output {
             if step < rest {
                 break;
             }
+            self.stored_bytes -= segment.stored_bytes();
             self.shared.pop_front();
             self.shared_dropped += 1;
             self.shared_head = 0;
@@ -297,8 +335,32 @@ impl Output {
 
     /// Appends bytes without copying them.
     pub fn append_shared(&mut self, bytes: Bytes) {
+        self.has_grown = true;
+        self.push_segment(bytes, Owner::Output);
+    }
+
+    /// As [`Self::append_shared`], for a whole value of the store, which has counted its memory.
+    pub(crate) fn append_stored(&mut self, bytes: Bytes) {
+        self.stored_bytes += bytes.len();
+        self.push_segment(bytes, Owner::Store);
+    }
+
+    fn push_segment(&mut self, bytes: Bytes, owner: Owner) {
         self.shared_pending += bytes.len();
-        self.shared.push_back(SharedSegment { at: self.dropped + self.copied.len() as u64, bytes });
+        self.shared.push_back(SharedSegment { at: self.dropped + self.copied.len() as u64, bytes, owner });
+    }
+
+    /// Replaces each value of the store, once, by the same bytes from `lend`.
+    pub fn lend_stored(&mut self, mut lend: impl FnMut(Bytes) -> Bytes) {
+        if self.stored_bytes == 0 {
+            return;
+        }
+        for segment in self.shared.iter_mut().rev().take_while(|segment| segment.owner != Owner::Lender) {
+            if segment.owner == Owner::Store {
+                segment.bytes = lend(std::mem::take(&mut segment.bytes));
+                segment.owner = Owner::Lender;
+            }
+        }
     }
 
     /// Removes the output since `mark`, none of which may be sent, and returns it.
@@ -313,7 +375,9 @@ impl Output {
         rest.errors.extend(self.errors.drain(first_error..).map(|at| at - mark.copied));
         for segment in self.shared.drain(shared..) {
             self.shared_pending -= segment.bytes.len();
+            self.stored_bytes -= segment.stored_bytes();
             rest.shared_pending += segment.bytes.len();
+            rest.stored_bytes += segment.stored_bytes();
             rest.shared.push_back(SharedSegment { at: segment.at - mark.copied, ..segment });
         }
         rest
@@ -323,9 +387,17 @@ impl Output {
     pub fn append(&mut self, other: Self) {
         debug_assert!(other.head == 0 && other.shared_head == 0 && other.dropped == 0);
         let base = self.dropped + self.copied.len() as u64;
-        self.copied.extend_from_slice(&other.copied);
+        if other.copied.len() > self.copied.capacity() {
+            // A copy would take the memory of a long reply twice, so its buffer replaces this one.
+            let earlier = std::mem::replace(&mut self.copied, other.copied);
+            insert(&mut self.copied, 0, &earlier);
+            self.has_grown = true;
+        } else {
+            self.copied.extend_from_slice(&other.copied);
+        }
         self.errors.extend(other.errors.iter().map(|at| base + at));
         self.shared_pending += other.shared_pending;
+        self.stored_bytes += other.stored_bytes;
         self.shared.extend(
             other.shared.into_iter().map(|segment| SharedSegment { at: base + segment.at, ..segment }),
         );
@@ -339,7 +411,7 @@ impl Output {
             let bytes = Bytes::copy_from_slice(header);
             self.shared_pending += bytes.len();
             let at = mark.copied;
-            self.shared.insert(shared, SharedSegment { at, bytes });
+            self.shared.insert(shared, SharedSegment { at, bytes, owner: Owner::Output });
             return;
         }
         insert(&mut self.copied, copied_at, header);

@@ -10,6 +10,7 @@ use tracing::error;
 use larder_base::lock::Mutex;
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+use larder_hub::memory::allocator;
 
 /// Time between two looks at threads that should end.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -34,6 +35,7 @@ impl Threads {
     ) -> io::Result<()> {
         let hub = Arc::clone(&self.hub);
         let thread = thread::Builder::new().name(name.clone()).spawn(move || {
+            allocator::use_arena_of_values();
             if let Err(error) = run() {
                 error!("thread {name}: {error}");
                 hub.shutdown_signal.request(ShutdownMode::Immediate, format!("error in thread {name}"));

@@ -44,11 +44,12 @@ pub(crate) fn run(hub: &Hub, workers: &[WorkerHandle], resumed: &Receiver<()>, s
         if hub.clock.mono_ns() >= memory_check_ns {
             memory_check_ns = hub.clock.mono_ns() + MEMORY_CHECK_NS;
             hub.check_memory();
+            hub.process.resident.tick(&hub.keyspace);
             hub.record_floods(false);
         }
         hub.stats.rates.sample(now_ms, || throughput(hub));
         // Replication, the load of a snapshot and maintenance change the memory usage without any worker.
-        let memory = (hub.keyspace.counted_bytes(), hub.keyspace.reserved_bytes(), hub.tracking.used_bytes());
+        let memory = (hub.keyspace.counted_bytes(), hub.clients.memory.bytes(), hub.tracking.used_bytes());
         let is_constant = known_memory.replace(memory) == Some(memory);
         let rest_end_ms = end_rests(hub, workers, now_ms);
         let mut pause_ms = TICK_MS;

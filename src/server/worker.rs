@@ -226,7 +226,6 @@ impl WorkerContext {
         let config = self.hub.config.load();
         let timeout_ms = config.timeout.saturating_mul(1000);
         let auth_ms = config.auth_timeout * 1000;
-        let memory_bytes = config.clients_limit_bytes();
         let limits = &config.client_output_buffer_limit;
         let mut connections = self.connections.borrow_mut();
         let mut due_ms = u64::MAX;
@@ -242,7 +241,7 @@ impl WorkerContext {
                 client.has(flag::AWAITS_AUTH) && !self.hub.allows_anonymous_discovery(client);
             let must_log_in = auth_ms > 0 && (needs_password || client.has(flag::HANDSHAKE));
             let is_late = must_log_in && now_ms > client.connected_ms + auth_ms;
-            self.hub.update_client_share(client, memory_bytes);
+            self.hub.count_client_memory(client, &config);
             if is_late {
                 self.hub.audit(client, AuditEvent::Denial, "did not authenticate within auth-timeout");
             }

@@ -7,7 +7,8 @@
 //! 2      length of the key; a key above 255 bytes is stored in the object
 //! 3–4    access clock for OBJECT IDLETIME: seconds, wraps after 18 hours
 //! 5      segment of the eviction queue that holds the entry
-//! 6–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
+//! 6      era of the last access (`eviction/eras.rs`)
+//! 7–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
 //! Kind 0 is a compressed string. It is never raw, and sets that bit only because a first byte of 0 marks a free cell.
@@ -23,7 +24,9 @@ use crate::value::PackedEncoding;
 use larder_base::text::same_bytes;
 
 /// Bytes before the expiration.
-pub const HEADER_BYTES: usize = 6;
+pub const HEADER_BYTES: usize = 7;
+/// Position of the era in the header.
+pub(crate) const ERA_AT: usize = 6;
 /// Longest key that is stored in the entry itself.
 pub(crate) const INLINE_KEY_MAX: usize = 255;
 /// Highest access frequency that is counted.
@@ -150,7 +153,7 @@ impl EntryContent<'_> {
     }
 }
 
-/// Writes an entry, without a stale mark. Queue, segment, frequency and access clock remain.
+/// Writes an entry, without a stale mark. Queue, segment, frequency, access clock and era remain.
 #[inline(always)]
 pub fn write(cell: &mut [u8], content: &EntryContent<'_>, origin_ms: u64) {
     let (expiry_flags, stored) = encode_expiry(content.metadata.expires_at_ms, origin_ms);
@@ -254,7 +257,7 @@ pub fn reset(cell: &mut [u8], clock: u16) {
     cell[3..5].copy_from_slice(&clock.to_le_bytes());
 }
 
-/// Copies queue, segment, frequency and access clock from another entry's header.
+/// Copies queue, segment, frequency, access clock and era from another entry's header.
 pub(crate) fn copy_access_stats(cell: &mut [u8], from: &[u8; HEADER_BYTES]) {
     cell[0] = from[0] & (0b11 << QUEUE_SHIFT);
     cell[1] = from[1] & !SLACK_MASK;
@@ -405,24 +408,36 @@ pub(crate) fn set_frequency(cell: &mut [u8], frequency: u8) {
     cell[1] = (cell[1] & SLACK_MASK) | (frequency << FREQUENCY_SHIFT);
 }
 
-/// Whether the entry has the highest frequency and this access clock, so that another access changes nothing.
+/// Whether the entry has the highest frequency, this access clock and this era, so that another access changes nothing.
 #[inline]
-pub(crate) fn is_touched(cell: &[u8], clock: u16) -> bool {
-    frequency(cell) == FREQUENCY_MAX && access_clock(cell) == clock
+pub(crate) fn is_touched(cell: &[u8], clock: u16, era: u8) -> bool {
+    cell[ERA_AT] == era && frequency(cell) == FREQUENCY_MAX && access_clock(cell) == clock
 }
 
-/// Records an access: raises the frequency and sets the access clock. Returns whether that has changed the entry.
+/// Records an access: raises the frequency, and sets the access clock and the era. Returns whether that has changed the entry.
 #[inline(always)]
-pub fn touch(cell: &mut [u8], clock: u16) -> bool {
+pub fn touch(cell: &mut [u8], clock: u16, era: u8) -> bool {
     // Without a store, the cores that read a hot key can all keep its cache line.
-    if is_touched(cell, clock) {
+    if is_touched(cell, clock, era) {
         return false;
     }
     if frequency(cell) < FREQUENCY_MAX {
         cell[1] += 1 << FREQUENCY_SHIFT;
     }
     set_access_clock(cell, clock);
+    set_era(cell, era);
     true
+}
+
+/// The era of the last access, modulo 2^8.
+#[inline]
+pub(crate) fn era(cell: &[u8]) -> u8 {
+    cell[ERA_AT]
+}
+
+#[inline]
+pub(crate) fn set_era(cell: &mut [u8], era: u8) {
+    cell[ERA_AT] = era;
 }
 
 #[inline]
@@ -484,8 +499,8 @@ mod tests {
                     (EntryKind::Inline, Queue::Main, 2, true)
                 );
                 assert_eq!((segment_id(&cell), access_clock(&cell)), (200, 77));
-                touch(&mut cell, 78);
-                touch(&mut cell, 79);
+                touch(&mut cell, 78, 0);
+                touch(&mut cell, 79, 0);
                 assert_eq!((frequency(&cell), access_clock(&cell), payload(&cell)), (3, 79, &b"12345"[..]));
                 assert_eq!(length(&cell), cell.len() - slack);
             }

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::db::Db;
 use super::key::ShardMap;
 use crate::compression::shared::ShardCompression;
+use crate::eviction::decisions::MAIN;
+use crate::eviction::eras::{Eras, Rank};
 use crate::eviction::policy::Policy;
-use crate::eviction::s3fifo::EvictionSlice;
+use crate::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::eviction::victims::Evictor;
 use crate::flash::tier::Tier;
 use crate::keyspace::rounds::Quota;
@@ -15,6 +17,7 @@ use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
+use crate::shard_set::ShardSet;
 use crate::write_order::{REMEMBERED_WRITES, WriteHistory};
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
@@ -44,9 +47,11 @@ pub struct Shard {
     pub(super) dbs: [Option<Box<Db>>; DATABASES_MAX],
     /// The database at index 0 of `dbs`.
     pub(super) first_db: usize,
+    number: usize,
     shard_map: ShardMap,
     expiry_origin_ms: u64,
     pub(super) policy: Policy,
+    pub(super) eras: Arc<Eras>,
     pub(super) rules: Option<Arc<RuleSet>>,
     /// This shard's part of [`Keyspace::pinned_bytes`](super::keyspace::Keyspace::pinned_bytes); `None` until a rule pins
     /// keys.
@@ -78,21 +83,25 @@ const _: () = assert!(DATABASES_MAX <= u16::BITS as usize);
 
 impl Shard {
     pub(super) fn new(
+        number: usize,
         shard_map: ShardMap,
         policy: Policy,
         seed: u64,
         expiry_origin_ms: u64,
         copy_losses: Arc<AtomicU64>,
+        eras: Arc<Eras>,
     ) -> Self {
         let first_db = shard_map.database_slot().map_or(0, Slot::database);
         Self {
             dbs: Default::default(),
+            number,
             first_db,
             index_mask: if first_db == 0 { usize::MAX } else { 0 },
             history: WriteHistory::new(REMEMBERED_WRITES, shard_map.slots_per_shard()),
             shard_map,
             expiry_origin_ms,
             policy,
+            eras,
             rules: None,
             published_pinned_bytes: None,
             rng: Rng::seeded(seed),
@@ -131,6 +140,7 @@ impl Shard {
         if self.modified_keys_enabled {
             db.observers.set_modified_keys_enabled(true);
         }
+        db.eviction.eras = Arc::clone(&self.eras);
         db.compressor.set(&self.compression.setting);
         db.table.stubs.tier = self.flash.clone();
         self.dbs[index] = Some(db);
@@ -264,13 +274,42 @@ impl Shard {
     }
 
     /// Evicts until `bytes` are freed, the slice ends, or no entry may be evicted. Returns the freed bytes.
+    #[inline]
     pub(super) fn evict_bytes(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
+        if !self.eras.is_clearing() {
+            return self.evict_victims(bytes, slice);
+        }
+        let freed = self.clear_rank(bytes, slice);
+        slice.stop_for_clearing();
+        freed
+    }
+
+    fn evict_victims(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
         let mut freed = 0;
         while freed < bytes && slice.evicted < EVICTIONS_PER_SLICE && slice.stop.is_none() {
             slice.wanted_bytes = (bytes - freed) as usize;
             let Some(bytes) = self.evict(slice) else { break };
             freed += bytes as i64;
         }
+        freed
+    }
+
+    /// As [`Self::evict_bytes`], for the entries of the lowest rank while that is being cleared.
+    #[cold]
+    pub(super) fn clear_rank(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
+        let rank = self.eras.lowest();
+        slice.cleared_rank = Some(rank);
+        // A change of the policy may be on its way through the shards, and then has no order to keep.
+        if !self.policy.is_lru() {
+            self.eras.cancel_clearing();
+            return 0;
+        }
+        let freed = self.evict_victims(bytes, slice);
+        let next = self.dbs().map(|(_, db)| db.eviction.scan.lowest).min().unwrap_or(Rank::MAX);
+        if next > rank {
+            self.eras.report(ShardSet::of(self.number), rank, next);
+        }
+        self.quotas[MAIN].spend(freed);
         freed
     }
 
@@ -288,8 +327,9 @@ impl Shard {
             return freed;
         }
         for db in dbs.iter_mut().flatten() {
-            if let Some(freed) = Evictor::new(db).evict(rng, slice) {
-                return Some(freed);
+            let freed = Evictor::new(db).evict(rng, slice);
+            if freed.is_some() || matches!(slice.stop, Some(Stop::Clearing)) {
+                return freed;
             }
         }
         None

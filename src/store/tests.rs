@@ -324,7 +324,20 @@ impl World {
         // A victim loses its key or becomes a stub, and a stub is never a victim.
         let in_memory = |db: &Db| db.entries() - db.table.stubs.totals.values as usize;
         let before = in_memory(guard.db(db));
-        let evicted = Evictor::new(guard.db(db)).evict(&mut self.rng, &mut EvictionSlice::default());
+        // A short victim may need some steps of clearing first. Other databases take no part here.
+        let evicted = loop {
+            let eras = &guard.eras.clone();
+            let cleared_rank = eras.is_clearing().then(|| eras.lowest());
+            let mut slice = EvictionSlice { cleared_rank, ..EvictionSlice::default() };
+            let evicted = Evictor::new(guard.db(db)).evict(&mut self.rng, &mut slice);
+            if evicted.is_some() || !eras.is_clearing() {
+                break evicted;
+            }
+            let next = guard.db(db).eviction.scan.lowest;
+            if next > eras.lowest() {
+                eras.report(keyspace.all_shards(), eras.lowest(), next);
+            }
+        };
         let after = in_memory(guard.db(db));
         assert_eq!(before - after, usize::from(evicted.is_some()));
         if policy == Policy::NoEviction {

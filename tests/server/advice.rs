@@ -141,8 +141,8 @@ fn old_reads_fade_and_a_new_limit_begins_again() {
 fn a_moment_without_room_does_not_end_the_predictions() {
     let limit_bytes = 1 << 30;
     let mut simulated = Simulated::new(limit_bytes);
-    for (reserved_bytes, hash) in [(limit_bytes, 1), (0, 2)] {
-        simulated.keyspace.reserve_bytes(limit_bytes, reserved_bytes);
+    for (copy_bytes, hash) in [(simulated.keyspace.ledger.budget().data, 1), (0, 2)] {
+        simulated.keyspace.ledger.set_copies(copy_bytes);
         simulated.advance(0);
         simulated.write(hash);
     }

@@ -219,7 +219,7 @@ fn errors_are_one_line_with_exit_status_one() {
         (&["--prot", "1"], "--prot: unknown parameter 'prot'; did you mean 'port'?"),
         (&["--port", "x"], "--port: expected an integer from 0 to 65535, got 'x'"),
         (&["--port"], "--port: missing value; expected an integer from 0 to 65535"),
-        (&["--maxmemory", "1x"], "--maxmemory: expected a memory size"),
+        (&["--maxmemory", "1x"], "--maxmemory: expected `auto`, a memory size"),
         (&["--requirepass"], "--requirepass: missing value"),
         (&["/nonexistent.toml"], "cannot read the configuration file /nonexistent.toml"),
         (&["--hz", "5", "6"], "--hz: expected one value, got 2"),

@@ -32,7 +32,7 @@ fn set(
     due: ExpiryUpdate,
 ) -> Result<(), OutOfMemory> {
     let key = keyspace.shard_map().key(key);
-    keyspace.evict_for(key.shard, key.bytes.len() + value.len() + 32)?;
+    keyspace.reclaimer(key.shard).before_write(key.bytes.len() + value.len() + 32)?;
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(db);
     let found = db.find(&key, NOW_MS);

@@ -91,6 +91,7 @@ impl ReplicationThread {
         let builder = thread::Builder::new().name(format!("larder-repl-{number}"));
         let thread = builder.spawn(move || {
             tick::start();
+            allocator::use_arena_of_values();
             // The sender is only ever dropped.
             let _ = runtime.block_on(released);
         });
@@ -113,6 +114,8 @@ pub(super) fn new_runtime() -> anyhow::Result<Runtime> {
     Builder::new_current_thread()
         .enable_io()
         .enable_time()
+        // The threads for blocking work decode large values.
+        .on_thread_start(allocator::use_arena_of_values)
         .build()
         .context("cannot start the cluster runtime")
 }

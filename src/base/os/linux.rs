@@ -32,10 +32,6 @@ impl OperatingSystem for Linux {
         "epoll"
     }
 
-    fn allocator_variable(&self) -> &'static str {
-        "MALLOC_CONF"
-    }
-
     fn machine_name(&self) -> String {
         read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
     }

@@ -41,9 +41,6 @@ pub trait OperatingSystem {
     /// The name of the interface by which threads wait for sockets.
     fn multiplexing_api(&self) -> &'static str;
 
-    /// The environment variable with jemalloc's settings.
-    fn allocator_variable(&self) -> &'static str;
-
     /// The name of the machine, which is that of the pod or the id of the container; empty if it is unknown.
     fn machine_name(&self) -> String;
 

@@ -33,11 +33,6 @@ impl OperatingSystem for Portable {
         "kqueue"
     }
 
-    /// On macOS all names of jemalloc have a prefix.
-    fn allocator_variable(&self) -> &'static str {
-        "_RJEM_MALLOC_CONF"
-    }
-
     fn machine_name(&self) -> String {
         System::host_name().unwrap_or_default()
     }

@@ -98,7 +98,7 @@ fn a_drain_moves_a_database_to_the_node_with_the_fewest() {
         let leaving = owner(&table, 2);
         commit(&mut table, &new_state(&before, leaving, MembershipState::Draining));
         settle(&mut table);
-        commit(&mut table, &TableChange::Leave { id: member(leaving).id, incarnation: 1 });
+        commit(&mut table, &TableChange::Leave { id: member(leaving).id, incarnation: 1, may_return: false });
         assert_eq!(owner(&table, 1), owner(&before, 1));
         assert_ne!(owner(&table, 2), owner(&table, 1));
         assert!(emptied_since(&table, before.version).is_empty());

@@ -10,6 +10,7 @@ use super::stopped::StoppedCopies;
 use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
 use crate::id::{ClusterId, NodeId, NodeProcess};
 use crate::placement::NO_OWNER;
+use larder_base::budget::MISSING_NODE_WAIT_MS;
 use larder_base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 
 /// Absent members that the table lists after their wait. It forgets the oldest first.
@@ -31,7 +32,50 @@ pub struct NewAbsence {
     pub has_failed: bool,
 }
 
+/// The number of active members, as of the last placement. A node without `dir` leaves the table when it stops, so the members
+/// alone do not show that one is missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterSize {
+    active: u16,
+    /// It falls when an operator removes a node, and after [`MISSING_NODE_WAIT_MS`].
+    expected: u16,
+    /// Unix time at which the last node went missing, by the leader's clock.
+    missing_since_ms: u64,
+}
+
+impl ClusterSize {
+    fn awaits_node(self, now_ms: u64) -> bool {
+        self.active < self.expected && now_ms.abs_diff(self.missing_since_ms) < MISSING_NODE_WAIT_MS
+    }
+}
+
 impl SlotTable {
+    /// Whether a node is missing or about to stop, and is still expected back at this Unix time.
+    pub fn awaits_node(&self, now_ms: u64) -> bool {
+        self.size.awaits_node(now_ms) || self.active_members() < self.size.active
+    }
+
+    fn active_members(&self) -> u16 {
+        self.members.iter().filter(|member| member.is_active()).count() as u16
+    }
+
+    /// Updates the size at a placement.
+    pub(super) fn count_members(&mut self, now_ms: u64) {
+        let active = self.active_members();
+        let size = &mut self.size;
+        size.expected = active.max(if size.awaits_node(now_ms) { size.expected } else { size.active });
+        if active < size.active {
+            size.missing_since_ms = now_ms;
+        }
+        size.active = active;
+    }
+
+    /// Records that an operator has removed a node that is no longer active.
+    fn expect_one_less(&mut self) {
+        self.size.active = self.active_members();
+        self.size.expected = self.size.expected.saturating_sub(1).max(self.size.active);
+    }
+
     /// Whether this process was declared dead, and has not returned.
     pub fn lists_as_dead(&self, process: NodeProcess) -> bool {
         let member = self.member(process.id).filter(|member| member.process() == process);
@@ -143,13 +187,16 @@ impl SlotTable {
         Ok(())
     }
 
-    pub(super) fn leave(&mut self, process: NodeProcess) -> Result<(), ChangeError> {
+    pub(super) fn leave(&mut self, process: NodeProcess, may_return: bool) -> Result<(), ChangeError> {
         let at = self.current_index(process)?;
         // It has a lease, so no other member may get its slots.
         if self.owned_ranges(process.id).next().is_some() {
             return Err(ChangeError::OwnsSlots);
         }
         self.remove(at);
+        if !may_return {
+            self.expect_one_less();
+        }
         self.note_changed_members();
         Ok(())
     }
@@ -208,6 +255,9 @@ impl SlotTable {
         }
         absence.wait_s = 0;
         absence.is_replaced |= forgets;
+        if forgets {
+            self.expect_one_less();
+        }
         self.note_changed_members();
         Ok(())
     }

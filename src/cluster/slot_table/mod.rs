@@ -47,7 +47,7 @@ use settings::{AgreedSettings, SettingChanges};
 pub use databases::NewDatabase;
 pub(super) use entries::SlotEntry;
 pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState};
-pub use membership::NewAbsence;
+pub use membership::{ClusterSize, NewAbsence};
 pub use placed::{Assignment, Placement, SlotMigration};
 
 /// Consecutive slots with the same state.
@@ -104,7 +104,12 @@ pub enum TableChange {
     /// incarnation (R15). It stays in sync, and so do the replicas of its slots.
     Resume { member: Member, predecessor: u64 },
     /// Removes a drained member.
-    Leave { id: NodeId, incarnation: u64 },
+    Leave {
+        id: NodeId,
+        incarnation: u64,
+        /// It was stopped, and not removed by an operator, so a new node may take its place.
+        may_return: bool,
+    },
     /// Announces or cancels a drain or a restart.
     SetMemberState { id: NodeId, incarnation: u64, state: MembershipState },
     /// Records that processes serve no more: their leases have expired, or they have stopped for good. Members that
@@ -222,6 +227,7 @@ pub struct SlotTable {
     pub cluster: ClusterId,
     /// Present and absent ones, sorted by id.
     pub members: Vec<Member>,
+    pub size: ClusterSize,
     /// Ascending; empty before the bootstrap.
     pub ranges: Vec<SlotRange>,
     /// Version of the last change of the members, until a placement has followed it.
@@ -251,7 +257,9 @@ impl SlotTable {
             }
             TableChange::Join(member) => self.join(member, None)?,
             TableChange::Resume { member, predecessor } => self.join(member, Some(*predecessor))?,
-            TableChange::Leave { id, incarnation } => self.leave(process(id, incarnation))?,
+            TableChange::Leave { id, incarnation, may_return } => {
+                self.leave(process(id, incarnation), *may_return)?
+            }
             TableChange::SetMemberState { id, incarnation, state } => {
                 self.set_member_state(process(id, incarnation), *state)?
             }

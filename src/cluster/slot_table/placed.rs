@@ -17,6 +17,8 @@ pub struct Placement {
     pub owners: Vec<Assignment>,
     /// Version of the table on which it is based.
     pub known: u64,
+    /// Unix time at which the leader proposes it.
+    pub now_ms: u64,
 }
 
 /// Consecutive slots, and a member for them.
@@ -130,6 +132,7 @@ impl SlotTable {
             }
         }
         self.set_slots(&slots);
+        self.count_members(placement.now_ms);
         self.unplaced_since = None;
         Ok(())
     }
@@ -156,7 +159,7 @@ mod tests {
 
     fn new_owner(table: &SlotTable, slot: u16, member: u16) -> TableChange {
         let owners = vec![Assignment { start: slot, end: slot, member }];
-        TableChange::Place(Placement { targets: Vec::new(), owners, known: table.version })
+        TableChange::Place(Placement { targets: Vec::new(), owners, known: table.version, now_ms: 0 })
     }
 
     #[test]

@@ -160,7 +160,7 @@ fn a_draining_member_loses_all_slots_before_it_leaves() {
         let version = table.version;
         let drain = new_state(&table, 1, MembershipState::Draining);
         commit(&mut table, &drain);
-        let leave = TableChange::Leave { id: member(1).id, incarnation: 1 };
+        let leave = TableChange::Leave { id: member(1).id, incarnation: 1, may_return: false };
         assert_eq!(table.apply(&leave), Err(ChangeError::OwnsSlots));
         settle(&mut table);
         assert_eq!(table.slot_counts(), [8192, 0, 8192]);
@@ -286,10 +286,14 @@ fn any_change() -> impl Strategy<Value = TableChange> {
         (0..6u8, 1..4u64, 0..4u64).prop_map(|(number, incarnation, weight)| {
             TableChange::Join(Member { incarnation, weight, ..member(number) })
         }),
-        (0..6u8, 1..4u64)
-            .prop_map(|(number, incarnation)| TableChange::Leave { id: member(number).id, incarnation }),
-        (assignments.clone(), assignments, known.clone())
-            .prop_map(|(targets, owners, known)| TableChange::Place(Placement { targets, owners, known })),
+        (0..6u8, 1..4u64).prop_map(|(number, incarnation)| TableChange::Leave {
+            id: member(number).id,
+            incarnation,
+            may_return: false
+        }),
+        (assignments.clone(), assignments, known.clone()).prop_map(|(targets, owners, known)| {
+            TableChange::Place(Placement { targets, owners, known, now_ms: 0 })
+        }),
         (slots.clone(), ids.clone(), known.clone(), any::<bool>()).prop_map(|(slots, ids, known, joins)| {
             let replica = member(ids.1).id;
             let changes = vec![ReplicaChange { replica, replica_incarnation: 1, joins, slots: vec![slots] }];

@@ -189,7 +189,7 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let used = sums.used;
     let resident = sums.resident;
     let jemalloc = sums.allocator;
-    let accounted = cx.hub.process.memory_headroom.accounted_bytes(used);
+    let accounted = cx.hub.process.resident.accounted_bytes(used);
     let overhead = sums.overhead();
     let dataset = used.saturating_sub(overhead);
     let head = [

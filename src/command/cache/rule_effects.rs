@@ -12,6 +12,7 @@ use crate::core::session::{Session, Transaction};
 use crate::core::spec::flags::DENYOOM;
 use crate::core::spec::key_spec::{OW, RW};
 use crate::core::spec::rules::GatewayRule;
+use larder_base::budget::SHARE_PERCENT;
 use larder_base::num::parse_i64;
 use larder_config::Config;
 use larder_config::choices::EvictionPolicy;
@@ -21,7 +22,6 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::db::{Db, ExpiryUpdate, Found};
-use larder_store::eviction::pinned::PINNED_PERCENT_MAX;
 use larder_store::value::ValueType;
 
 /// Calls the handler of a write, and then applies `TTL` and `MAXTTL` to the strings that it has changed.
@@ -140,7 +140,7 @@ pub(crate) fn reject_if_pinned(hub: &Hub, session: &Session, db: usize, key: &[u
         return Ok(());
     }
     Err(Error::Custom(format!(
-        "OOM command not allowed when keys with EVICT no use more than {PINNED_PERCENT_MAX}% of 'maxmemory'."
+        "OOM command not allowed when keys with EVICT no use more than {SHARE_PERCENT}% of 'maxmemory'."
     )))
 }
 

@@ -23,7 +23,7 @@ use larder_hub::Hub;
 use larder_hub::cache::rules::RuleReader;
 use larder_hub::clients::blocked::BlockedKey;
 use larder_hub::clients::flag;
-use larder_hub::memory::headroom::Turnover;
+use larder_hub::memory::resident::Turnover;
 use larder_hub::stats::usage::Sampler;
 use larder_hub::stats::workers::WorkerStats;
 use larder_hub::tracking::PendingInvalidations;

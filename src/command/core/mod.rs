@@ -8,6 +8,7 @@
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command.
 //! - `data` and `locked_shards`: the keys that it sees, and the locks that it holds.
+//! - `reply_memory`: takes back the reply of a read that finds no memory.
 //! - `hot_keys`: the keys whose reads need no exclusive lock.
 //! - `cover`: a node's share of a command on all slots of the cluster.
 //! - `link`: the protocol on a link from a node's gateway, and the state of that link.
@@ -17,7 +18,7 @@ pub(crate) mod client_line;
 pub mod context;
 pub mod cover;
 pub(crate) mod data;
-pub(crate) mod hot_keys;
+pub mod hot_keys;
 pub mod keys;
 pub mod link;
 pub(crate) mod locked_shards;
@@ -25,6 +26,7 @@ pub mod options;
 pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;
+mod reply_memory;
 pub mod session;
 pub mod spec;
 pub mod subscriptions;

@@ -247,6 +247,7 @@ pub struct Session {
     /// The next command retries only for a moment, until the store is ready for it. It runs even if the client has closed
     /// its sending side by then.
     pub awaits_store: bool,
+    pub reply_memory: ReplyMemory,
     pub origin: Origin,
     /// The arrival of the next writes, if they come through a gateway.
     pub stamp: Option<LocalStamp>,
@@ -272,6 +273,17 @@ pub struct Session {
     pub cold_reads: Option<Box<PendingReads>>,
 }
 
+/// The memory for the reply of a session's next request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMemory {
+    #[default]
+    Unasked,
+    /// The request runs again once the connection has taken this many bytes.
+    Awaited(usize),
+    /// The request fails if it needs them again.
+    Refused,
+}
+
 impl Session {
     pub fn new(client: Arc<Client>, authenticated: bool) -> Self {
         Self {
@@ -288,6 +300,7 @@ impl Session {
             watched: Vec::new(),
             retrying_since_ms: 0,
             awaits_store: false,
+            reply_memory: ReplyMemory::Unasked,
             origin: Origin::Client,
             stamp: None,
             network: ClientNetwork::Internal,

@@ -1,4 +1,4 @@
-//! Asks the store whether it has [room](larder_store::keyspace::Keyspace::room_bytes) for a write, and adds up the writes of a transaction
+//! Asks the ledger whether it has [room](larder_base::budget::Budget::room_for_write) for a write, and adds up the writes of a transaction
 //! or script.
 //!
 //! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be larger than its request. In
@@ -10,14 +10,13 @@ use crate::core::registry::Command;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::dispatch::locks;
+use larder_base::budget::SMALL_WRITE_BYTES;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::db::Found;
 use larder_store::key::Key;
 use larder_store::value::Value;
 
-/// Smaller writes reserve no memory. They only check the limit, and the next write evicts what they exceed.
-pub(crate) const EVICTION_MIN_BYTES: usize = 4096;
 /// Estimate for a write beside its arguments.
 const COMMAND_BYTES: usize = 256;
 /// Estimate for each argument of a write to a hash, set or sorted set. Their tables take more for a short element than its request does.
@@ -32,7 +31,11 @@ fn earlier_bytes(cx: &Cx<'_>) -> Option<usize> {
 
 /// The most memory that the result of the running command may take.
 pub(crate) fn room_bytes(cx: &Cx<'_>) -> usize {
-    cx.hub.keyspace.room_bytes(earlier_bytes(cx).unwrap_or(0), cx.session.in_script)
+    cx.hub
+        .keyspace
+        .ledger
+        .budget()
+        .room_for_write(earlier_bytes(cx).unwrap_or(0) as i64, cx.session.in_script) as usize
 }
 
 /// The memory that the elements of a write take beside their own bytes.
@@ -93,17 +96,17 @@ pub(crate) fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<
 /// # Errors
 /// As [`locks::without_locks`].
 pub(crate) fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
-    if bytes >= EVICTION_MIN_BYTES && !cx.data.keeps_locks {
+    if bytes >= SMALL_WRITE_BYTES && !cx.data.keeps_locks {
         let keyspace = &cx.hub.keyspace;
         // The ceiling decides, also if no key may be evicted.
-        let _ = locks::without_locks(cx, || keyspace.evict_for(key.shard, bytes))?;
+        let _ = locks::without_locks(cx, || keyspace.reclaimer(key.shard).before_write(bytes))?;
     }
     Ok(())
 }
 
 /// The error of a command whose temporary memory would exceed [`room_bytes`].
 pub(crate) const NO_ROOM_TO_WORK: Error = Error::Fixed(
-    "OOM command not allowed when its temporary memory would exceed 'maxmemory' by more than a quarter.",
+    "OOM command not allowed when its temporary memory would exceed 'maxmemory' and its margin.",
 );
 
 /// Evicts for the `bytes` of a transaction's writes, before it takes its locks.
@@ -111,11 +114,16 @@ pub(crate) const NO_ROOM_TO_WORK: Error = Error::Fixed(
 /// # Errors
 /// `OOM`, so that the transaction fails as a whole and not halfway.
 pub(crate) fn make_room_for_transaction(cx: &Cx<'_>, bytes: usize) -> Result<(), Error> {
-    if bytes < EVICTION_MIN_BYTES || cx.session.is_internal() {
+    if bytes < SMALL_WRITE_BYTES || cx.session.is_internal() {
         return Ok(());
     }
     // The ceiling decides, also if no key may be evicted.
-    let _ = cx.hub.keyspace.evict_for(cx.data.shard_map().any_shard(cx.now_ms), bytes);
+    let reclaimer = cx.hub.keyspace.reclaimer(cx.data.shard_map().any_shard(cx.now_ms));
+    let _ = reclaimer.before_write(bytes);
+    if bytes > room_bytes(cx) {
+        // The queued commands take more than the margin, and stay until the end.
+        let _ = reclaimer.before_write(bytes + cx.session.client.memory_bytes());
+    }
     if bytes > room_bytes(cx) { Err(Error::OutOfMemory) } else { Ok(()) }
 }
 
@@ -124,10 +132,8 @@ fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
         return Err(Error::OutOfMemory);
     }
     cx.worker.growth.estimated_bytes += bytes;
-    if bytes >= EVICTION_MIN_BYTES {
-        let headroom = &cx.hub.process.memory_headroom;
-        headroom.purge_gaps(&cx.hub.keyspace);
-        headroom.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, bytes);
+    if bytes >= SMALL_WRITE_BYTES {
+        cx.hub.process.resident.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, bytes);
     }
     Ok(())
 }
@@ -163,7 +169,7 @@ fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // Keys that another thread drops from the table wait as invalidations until this request ends.
     let held_bytes = cx.hub.tracking.used_bytes() + cx.session.client.outbox_bytes();
     let is_full = limit_bytes != 0 && held_bytes > limit_bytes;
-    if is_full && !cx.hub.keyspace.is_slight(cx.worker.growth.estimated_bytes) {
+    if is_full && cx.worker.growth.estimated_bytes > cx.hub.keyspace.ledger.budget().slight() as usize {
         return Err(Error::Fixed("ERR the keys that this request would track exceed maxmemory-clients"));
     }
     Ok(())
@@ -189,7 +195,7 @@ pub(crate) fn settle(cx: &mut Cx<'_>) {
 #[inline(never)]
 fn evict_for_growth(cx: &mut Cx<'_>) {
     let bytes = std::mem::take(&mut cx.worker.growth).bytes();
-    if bytes >= EVICTION_MIN_BYTES {
-        cx.hub.keyspace.evict_after(cx.data.shard_map().any_shard(cx.now_ms), bytes);
+    if bytes >= SMALL_WRITE_BYTES {
+        cx.hub.keyspace.reclaimer(cx.data.shard_map().any_shard(cx.now_ms)).after_write(bytes);
     }
 }

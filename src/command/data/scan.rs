@@ -360,6 +360,8 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let number = cx.session.db;
     let now_ms = cx.now_ms;
     let mut found = KeyList::for_reply(cx.reply);
+    let array = cx.reply.deferred_array();
+    let mut count = 0;
     let shard_map = cx.data.shard_map();
     for shard in shard_map.database_shards() {
         let mut next = Some(ScanCursor::default());
@@ -367,15 +369,27 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             next = cx.data.with_shard(shard, |shard| {
                 let db = shard.existing_db_mut(number)?;
                 let visit = |key: &[u8]| {
-                    if all || glob::matches(pattern, key, false) {
+                    if !all && !glob::matches(pattern, key, false) {
+                        return;
+                    }
+                    // A list would take the memory of the reply again. It is needed only to leave out slots that have moved.
+                    if cover.is_some() {
                         found.push(key);
+                    } else {
+                        cx.reply.bulk(key);
+                        count += 1;
                     }
                 };
                 db.scanner().scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit).0
             });
         }
     }
-    if let Some(covered) = cover.map(|cover| cover.finish(cx)).filter(|_| !found.is_too_long()) {
+    let Some(cover) = cover else {
+        cx.reply.close_array(array, count);
+        return Ok(());
+    };
+    let covered = cover.finish(cx);
+    if !found.is_too_long() {
         let visited = std::mem::replace(&mut found, KeyList::for_reply(cx.reply));
         for key in visited.iter().filter(|key| covered.contains(shard_map.slot_of(key))) {
             found.push(key);

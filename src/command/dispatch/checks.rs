@@ -10,9 +10,10 @@ use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
-use crate::data::growth::{self, EVICTION_MIN_BYTES};
+use crate::data::growth;
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, joining, missing_database, restrictions};
+use larder_base::budget::SMALL_WRITE_BYTES;
 use larder_base::slot::Slot;
 use larder_hub::Hub;
 use larder_resp::args::Args;
@@ -93,12 +94,12 @@ fn check_memory(
     if worker.hub.keyspace.fills_pinned_share(bytes) {
         check_pinned_keys(&worker.hub, session, command, args)?;
     }
-    if bytes >= EVICTION_MIN_BYTES {
+    if bytes >= SMALL_WRITE_BYTES {
         make_room_for_large(worker, session, command, args)?;
     } else if worker.hub.keyspace.is_full_for(session.db) {
         evict(worker, session.db, command, args, 0)?;
     }
-    worker.hub.process.memory_headroom.count_write(&worker.hub.keyspace, &mut worker.state.turnover, bytes);
+    worker.hub.process.resident.count_write(&worker.hub.keyspace, &mut worker.state.turnover, bytes);
     Ok(())
 }
 
@@ -133,10 +134,9 @@ fn make_room_for_large(
     let wanted_bytes = args.span_bytes() + element_bytes;
     evict(worker, session.db, command, args, wanted_bytes)?;
     let keyspace = &worker.hub.keyspace;
-    if element_bytes > keyspace.room_bytes(0, false) {
+    if element_bytes > keyspace.ledger.budget().room_for_write(0, false) as usize {
         return Err(Error::OutOfMemory.into());
     }
-    worker.hub.process.memory_headroom.purge_gaps(keyspace);
     Ok(())
 }
 
@@ -164,10 +164,10 @@ fn evict(
     };
     let threshold_ms = worker.state.config().latency_monitor_threshold;
     if threshold_ms == 0 {
-        return keyspace.evict_for(shard, wanted_bytes).map_err(|_| Error::OutOfMemory.into());
+        return keyspace.reclaimer(shard).before_write(wanted_bytes).map_err(|_| Error::OutOfMemory.into());
     }
     let began_ns = worker.state.clock.mono_ns();
-    let outcome = keyspace.evict_for(shard, wanted_bytes).map_err(|_| Error::OutOfMemory.into());
+    let outcome = keyspace.reclaimer(shard).before_write(wanted_bytes).map_err(|_| Error::OutOfMemory.into());
     let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
     worker.hub.stats.latency.record("eviction-cycle", threshold_ms, took_ns, worker.state.now_ms);
     outcome

@@ -10,7 +10,7 @@ use crate::core::context::{Cx, WorkerLocal};
 use crate::core::data::Data;
 use crate::core::registry::{self, Command};
 use crate::core::session::{RunMode, Session};
-use crate::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
+use crate::core::spec::flags::{ADMIN, READONLY, SKIP_MONITOR, WRITE};
 use crate::core::spec::rules::MultiRule;
 use crate::data::growth;
 use crate::dispatch::locks::cold_values;
@@ -88,10 +88,16 @@ pub fn run(
         locks::recheck_ownership(&mut cx, changes_all)
             .and_then(|()| write_order::check_late(&mut cx, command.spec, args))
     };
-    let result = match admitted {
+    let start = cx.reply.mark();
+    cx.reply.set_is_read(command.spec.has(READONLY) && command.spec.script.is_none());
+    let mut result = match admitted {
         Ok(()) => call(&mut cx, command, args),
         Err(error) => Err(error),
     };
+    if cx.reply.has_grown() {
+        result = cx.claim_reply_memory(start).and(result);
+    }
+    cx.reply.set_is_read(false);
     // Another key has a wrong type, but none has data, so the client stays blocked.
     let is_wrong_type = cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);

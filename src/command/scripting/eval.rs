@@ -348,6 +348,6 @@ fn is_out_of_memory(cx: &mut Cx<'_>) -> Result<bool, Error> {
         return Ok(cx.worker.has_exec_found_no_room);
     }
     let shard = cx.data.shard_map().any_shard(cx.now_ms);
-    let evicted = locks::without_locks(cx, || hub.keyspace.evict_for(shard, 0))?;
+    let evicted = locks::without_locks(cx, || hub.keyspace.reclaimer(shard).before_write(0))?;
     Ok(evicted.is_err())
 }

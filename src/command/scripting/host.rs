@@ -208,7 +208,10 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         }
         // Scripts that begin with a deletion, or that have `allow-oom`, would otherwise fill the memory without end.
         let is_first_write = spec.has(WRITE) && !self.has_written;
-        if is_first_write && self.permissions.out_of_memory && self.cx.hub.keyspace.is_above_ceiling() {
+        if is_first_write
+            && self.permissions.out_of_memory
+            && self.cx.hub.keyspace.ledger.budget().is_above_ceiling()
+        {
             return Err(Error::OutOfMemory);
         }
         // A script that has begun to write runs to its end, unless its own writes are too large (`data::growth`).

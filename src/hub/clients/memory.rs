@@ -1,17 +1,9 @@
-//! `maxmemory-clients`: the sum of the memory of all clients, and their eviction: first those that have not
-//! authenticated, then the largest ones.
-//!
-//! A connection reports its size whenever it waits with a buffer. The workers' periodic checks report the rest, and
-//! the memory that clients share: cached scripts and tracked keys. Those have bounds of their own, because no
-//! eviction of a client frees them. Admitted requests have their own bound, too (`admission`), and are not in the sum.
-//!
-//! The eviction of a link from a gateway would fail the requests of all its clients. So the replies of all links together
-//! are limited before they are built, and links are spared until they alone exceed the limit by half.
+//! The memory of each client, and the sum over all. [`crate::memory::clients`] keeps it within its bound.
 
-use std::cmp::Reverse;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use crate::clients::{Client, Clients, flag};
+use crate::clients::lent_values::LentValues;
+use crate::clients::{Client, flag};
 use larder_base::lock::Mutex;
 
 /// Estimate for a subscription or a watched key, without its name.
@@ -20,7 +12,7 @@ const ITEM_BYTES: usize = 200;
 const LINK_REPLY_SHARE: usize = 64;
 /// Smaller shares of the gateway are left to the periodic check, so that ordinary requests cause no report.
 const GATEWAY_REPORT_MIN_BYTES: usize = 16 * 1024;
-/// Value of [`Client::counted_bytes`] for a client that is being disconnected.
+/// Value of a share for a client that has disconnected.
 const GONE: usize = usize::MAX;
 
 /// The sum over all clients.
@@ -32,8 +24,15 @@ pub struct ClientMemory {
     shared_bytes: AtomicUsize,
     /// The part of the sum for the unsent replies of links.
     link_reply_bytes: AtomicUsize,
-    evicted: AtomicU64,
-    eviction: Mutex<()>,
+    /// The part of the sum for values that only replies keep alive.
+    pub lent_values: LentValues,
+    /// The memory of Lua as of the last tick. It is in the ledger, but not in the sum.
+    pub(crate) lua_bytes: AtomicU64,
+    /// The bytes by which the sum was last below its bound.
+    pub(crate) free_bytes: AtomicUsize,
+    pub(crate) awaits_victims: AtomicBool,
+    pub(crate) evicted: AtomicU64,
+    pub(crate) eviction: Mutex<()>,
 }
 
 impl ClientMemory {
@@ -45,6 +44,7 @@ impl ClientMemory {
     /// The sum.
     pub fn bytes(&self) -> u64 {
         self.total_bytes.load(Ordering::Relaxed).cast_signed().max(0) as u64
+            + self.lent_values.orphaned_bytes() as u64
     }
 
     /// Replaces the part of the sum that belongs to no single client.
@@ -53,8 +53,29 @@ impl ClientMemory {
         self.total_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    fn exceeds(&self, limit_bytes: u64) -> bool {
-        limit_bytes != 0 && self.bytes() > limit_bytes
+    /// Whether evicted clients have yet to free their buffers. Other connections yield to them, at most until the timer's next tick.
+    #[inline]
+    pub fn awaits_victims(&self) -> bool {
+        self.awaits_victims.load(Ordering::Relaxed)
+    }
+
+    /// Updates the client's share of the sum, and returns it. Clients with CLIENT NO-EVICT have none, and the memory of a turn is
+    /// counted apart.
+    pub(crate) fn count(&self, client: &Client) -> usize {
+        let own_bytes = client.memory_bytes().saturating_sub(client.turn_bytes.load(Ordering::Relaxed));
+        let bytes = if client.has(flag::NO_EVICT) { 0 } else { own_bytes };
+        replace_share(&self.total_bytes, &client.counted_bytes, bytes);
+        if client.has(flag::LINK) {
+            replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
+        }
+        bytes
+    }
+
+    /// The most by which the end of a client lowers the sum.
+    pub(crate) fn freed_by(&self, client: &Client) -> i64 {
+        let unsent_bytes = if client.has(flag::NO_EVICT) { 0 } else { client.unsent_bytes() as usize };
+        let stored_bytes = unsent_bytes.saturating_sub(client.reply_bytes());
+        (client.counted_bytes() + stored_bytes.min(self.lent_values.orphaned_bytes())) as i64
     }
 
     /// The longest reply that a link may add now.
@@ -64,25 +85,25 @@ impl ClientMemory {
         limit_bytes.saturating_sub(unsent_bytes).max(limit_bytes.div_ceil(LINK_REPLY_SHARE))
     }
 
-    /// Removes a client from the sum for good. Returns its share.
-    pub(super) fn release(&self, client: &Client) -> usize {
+    /// Removes a client from the sum for good.
+    pub(super) fn release(&self, client: &Client) {
         replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, GONE);
-        replace_share(&self.total_bytes, &client.counted_bytes, GONE)
+        replace_share(&self.total_bytes, &client.counted_bytes, GONE);
+        self.awaits_victims.store(false, Ordering::Relaxed);
     }
 }
 
-/// Replaces a client's share of a sum. Returns the earlier share.
-fn replace_share(sum: &AtomicUsize, share: &AtomicUsize, bytes: usize) -> usize {
+/// Replaces a client's share of a sum.
+fn replace_share(sum: &AtomicUsize, share: &AtomicUsize, bytes: usize) {
     let replace = |counted| (counted != GONE && counted != bytes).then_some(bytes);
-    let Ok(before) = share.fetch_update(Ordering::Relaxed, Ordering::Relaxed, replace) else { return 0 };
+    let Ok(before) = share.fetch_update(Ordering::Relaxed, Ordering::Relaxed, replace) else { return };
     sum.fetch_add(if bytes == GONE { 0 } else { bytes }.wrapping_sub(before), Ordering::Relaxed);
-    before
 }
 
 impl Client {
-    /// Whether the client was evicted or has disconnected.
-    pub fn is_gone(&self) -> bool {
-        self.counted_bytes.load(Ordering::Relaxed) == GONE
+    /// The client's share of the sum.
+    pub(crate) fn counted_bytes(&self) -> usize {
+        Some(self.counted_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != GONE).unwrap_or(0)
     }
 
     /// Whether the gateway holds enough for the client to report it, or may have reported it before.
@@ -93,7 +114,7 @@ impl Client {
     }
 
     /// Whether it is a link that may serve several clients. One that watches keys has only one.
-    fn is_shared_link(&self) -> bool {
+    pub(crate) fn is_shared_link(&self) -> bool {
         self.has(flag::LINK) && self.watched_keys.load(Ordering::Relaxed) == 0
     }
 
@@ -108,63 +129,11 @@ impl Client {
             + items.map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES).sum::<usize>()
             + names.iter().map(|bytes| 2 * bytes.load(Ordering::Relaxed)).sum::<usize>()
             + self.cold_read_bytes.load(Ordering::Relaxed)
+            + self.reserved_bytes.load(Ordering::Relaxed)
             + self.reply_bytes()
     }
 
     fn reply_bytes(&self) -> usize {
-        self.unsent_bytes() as usize + self.output_sent_bytes.load(Ordering::Relaxed)
-    }
-}
-
-impl Clients {
-    /// Updates the client's share of the sum, and evicts clients while the sum exceeds `limit_bytes`; 0 for no limit.
-    /// Returns whether the client has a share. Clients with CLIENT NO-EVICT have none. `on_evicted` gets each evicted
-    /// client and its bytes.
-    pub(crate) fn count_memory(
-        &self,
-        client: &Client,
-        limit_bytes: u64,
-        on_evicted: impl Fn(&Client, usize),
-    ) -> bool {
-        let own_bytes = client.memory_bytes().saturating_sub(client.admitted_input_bytes());
-        let bytes = if client.has(flag::NO_EVICT) { 0 } else { own_bytes };
-        replace_share(&self.memory.total_bytes, &client.counted_bytes, bytes);
-        if client.has(flag::LINK) {
-            replace_share(&self.memory.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
-        }
-        if self.memory.exceeds(limit_bytes) {
-            self.evict(limit_bytes, on_evicted);
-        }
-        bytes != 0
-    }
-
-    #[cold]
-    fn evict(&self, limit_bytes: u64, on_evicted: impl Fn(&Client, usize)) {
-        let Some(_alone) = self.memory.eviction.try_lock() else { return };
-        // Killed clients are not listed, and free their memory in a moment.
-        self.for_each_killed(|client| _ = self.memory.release(client));
-        let mut clients = self.list();
-        clients.retain(|client| client.counted_bytes.load(Ordering::Relaxed) != 0);
-        let links = clients.iter().filter(|client| client.is_shared_link());
-        let shares = links.map(|link| link.counted_bytes.load(Ordering::Relaxed));
-        let link_bytes = shares.filter(|bytes| *bytes != GONE).sum::<usize>() as u64;
-        let mut max_bytes = limit_bytes;
-        if link_bytes <= limit_bytes + limit_bytes / 2 {
-            clients.retain(|client| !client.is_shared_link());
-            max_bytes += link_bytes;
-        }
-        clients.sort_by_cached_key(|client| {
-            Reverse((client.has(flag::STRANGER), client.counted_bytes.load(Ordering::Relaxed)))
-        });
-        for client in clients.iter().take_while(|_| self.memory.exceeds(max_bytes)) {
-            on_evicted(client, self.memory.release(client));
-            self.evict_client(client);
-        }
-    }
-
-    /// Disconnects a client because of `maxmemory-clients`.
-    pub fn evict_client(&self, client: &Client) {
-        self.memory.evicted.fetch_add(1, Ordering::Relaxed);
-        client.kill();
+        self.outbox_bytes() + self.output_memory_bytes.load(Ordering::Relaxed)
     }
 }

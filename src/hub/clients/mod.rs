@@ -6,19 +6,19 @@
 //!
 //! Bound: an outbox never exceeds the output buffer limit of its client's class; a push beyond it disconnects the
 //! client. Locks here are leaves: no lock of another module is taken while one is held. The list of monitors is
-//! locked before their outboxes, and the queue of admissions before the wakers.
+//! locked before their outboxes.
 //!
-//! - [`admission`]: the order in which large values may arrive
 //! - [`blocked`]: clients that wait in blocking commands
 //! - `registry`: all connected clients, MONITOR and CLIENT PAUSE
-//! - `memory`: the memory of all clients, and their eviction
+//! - `memory`: the memory of each client, and the sum
+//! - `lent_values`: values of the store that replies share
 //! - [`outbox`]: frames queued for one client
 //! - [`encoded_message`]: a message for many clients
 //! - [`wake_queue`]: wakes many clients in small steps
 
-pub mod admission;
 pub mod blocked;
 pub(crate) mod encoded_message;
+mod lent_values;
 mod memory;
 pub(crate) mod outbox;
 mod registry;
@@ -184,8 +184,8 @@ pub struct Client {
     pub query_free_bytes: AtomicUsize,
     /// Replies that are not written yet, without the outbox.
     pub output_bytes: AtomicUsize,
-    /// The written part of their buffers.
-    pub output_sent_bytes: AtomicUsize,
+    /// The memory of their buffers.
+    pub output_memory_bytes: AtomicUsize,
     /// Memory of the commands queued by MULTI.
     pub queued_bytes: AtomicUsize,
     /// Lengths of the names of its subscriptions, of its watched keys, and of the arguments of a blocked command.
@@ -198,8 +198,10 @@ pub struct Client {
     pub gateway_bytes: AtomicUsize,
     /// Records that are read from the flash tier for its next requests.
     pub cold_read_bytes: AtomicUsize,
-    /// The size for which its request is admitted; 0 without an [`admission`].
-    admitted_bytes: AtomicUsize,
+    /// Memory that it has taken for its next reply.
+    pub reserved_bytes: AtomicUsize,
+    /// The part of its memory that its [turn](crate::memory::admission) covers; 0 without one.
+    pub(crate) turn_bytes: AtomicUsize,
     /// The client's share of the sum for `maxmemory-clients`.
     counted_bytes: AtomicUsize,
     /// On a link, the part of that share for unsent replies.
@@ -239,7 +241,7 @@ impl Client {
             query_bytes: AtomicUsize::new(0),
             query_free_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),
-            output_sent_bytes: AtomicUsize::new(0),
+            output_memory_bytes: AtomicUsize::new(0),
             queued_bytes: AtomicUsize::new(0),
             subscribed_bytes: AtomicUsize::new(0),
             watched_bytes: AtomicUsize::new(0),
@@ -247,7 +249,8 @@ impl Client {
             blocked_bytes: AtomicUsize::new(0),
             gateway_bytes: AtomicUsize::new(0),
             cold_read_bytes: AtomicUsize::new(0),
-            admitted_bytes: AtomicUsize::new(0),
+            reserved_bytes: AtomicUsize::new(0),
+            turn_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),

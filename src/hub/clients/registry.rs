@@ -7,7 +7,6 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use tokio::sync::Notify;
 
-use crate::clients::admission::Admissions;
 use crate::clients::blocked::BlockedClients;
 use crate::clients::memory::ClientMemory;
 use crate::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
@@ -35,8 +34,6 @@ pub struct Clients {
     pub blocked: BlockedClients,
     blocked_count: AtomicUsize,
     pub memory: ClientMemory,
-    /// Requests with large values.
-    pub admissions: Admissions,
     /// Notified when a client disconnects.
     client_left: Notify,
 }
@@ -61,7 +58,6 @@ impl Clients {
             blocked: BlockedClients::default(),
             blocked_count: AtomicUsize::new(0),
             memory: ClientMemory::default(),
-            admissions: Admissions::default(),
             client_left: Notify::new(),
         }
     }
@@ -146,10 +142,9 @@ impl Clients {
         strangers
     }
 
-    pub(super) fn for_each_killed(&self, visit: impl Fn(&Client)) {
-        for entry in self.by_id.iter().filter(|entry| entry.is_killed()) {
-            visit(entry.value());
-        }
+    /// The clients that are killed, and have not disconnected yet.
+    pub(crate) fn killed(&self) -> Vec<Arc<Client>> {
+        self.by_id.iter().filter(|entry| entry.is_killed()).map(|entry| Arc::clone(entry.value())).collect()
     }
 
     pub fn connected(&self) -> usize {

@@ -428,6 +428,6 @@ impl ClusterHandle {
 pub fn node_memory(keyspace: &Keyspace) -> NodeMemory {
     NodeMemory {
         used_bytes: keyspace.used_bytes().saturating_sub(keyspace.reusable_bytes()),
-        limit_bytes: keyspace.limit_bytes().saturating_sub(keyspace.reserved_bytes()),
+        limit_bytes: keyspace.limit_bytes(),
     }
 }

@@ -185,7 +185,8 @@ mod tests {
         );
         let told = tell(&mut table, |_| TableChange::Join(member(2)));
         assert_eq!(told, "node-2 (127.0.0.1) joined; the cluster has 3 nodes");
-        let told = tell(&mut table, |_| TableChange::Leave { id: member(2).id, incarnation: 1 });
+        let told =
+            tell(&mut table, |_| TableChange::Leave { id: member(2).id, incarnation: 1, may_return: false });
         assert_eq!(told, "node-2 (127.0.0.1) left the cluster");
     }
 

@@ -5,7 +5,17 @@
 use tikv_jemalloc_ctl::stats_print::{Options, stats_print};
 use tikv_jemalloc_ctl::{Access, AsName, arenas, epoch, opt, stats};
 
-use larder_base::os::{OS, OperatingSystem};
+use larder_base::lock::Mutex;
+
+/// The arena of [`use_arena_of_values`]. The main thread has it from the start.
+const VALUE_ARENA: u32 = 0;
+/// The number that stands for the sum of all arenas in the statistics.
+const ALL_ARENAS: u32 = 4096;
+/// Time until freed pages return to the system in the arena of [`keep_freed_pages_of_thread`].
+const KEPT_PAGES_MS: isize = 10_000;
+
+/// Held during a change of the decay times. A purge sets them to 0, and restores them afterwards.
+static DECAY_TIMES: Mutex<()> = Mutex::new(());
 
 /// Memory in bytes at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,43 +53,66 @@ pub fn report() -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// Time until freed pages return to the system, unless `MALLOC_CONF` sets one. At a limit of 256 MB with values of
-/// mixed sizes, resident memory is 1.11 times the limit; with the compiled-in second it is up to 1.15 times.
-const FREED_PAGES_MS: isize = 100;
-/// The same while there is much room. With the shorter time, an overwritten value of 4 MB causes ten times as many page faults.
-const LATE_PAGES_MS: isize = 2_000;
-/// The same for the arena of [`keep_freed_pages_of_thread`].
-const KEPT_PAGES_MS: isize = 10_000;
-
-/// When freed pages return to the system.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum PageRelease {
-    /// After `LATE_PAGES_MS`.
-    Late,
-    /// After `FREED_PAGES_MS`, so that the next allocations can reuse them.
-    Delayed,
-    /// At once. Each large allocation then causes page faults.
-    Immediate,
+/// Size classes whose slabs have many free cells.
+#[derive(Debug, Default)]
+pub(crate) struct SparseClasses {
+    /// The sizes of their cells, in ascending order.
+    pub sizes: Vec<usize>,
+    pub free_bytes: u64,
 }
 
-/// Sets when freed pages return to the system, unless `MALLOC_CONF` is set.
-///
-/// Call it regularly. An arena that a thread is just creating misses the setting, and a purge may restore the former one.
-pub(crate) fn set_page_release(release: PageRelease) {
-    let decay_ms = match release {
-        PageRelease::Late => LATE_PAGES_MS,
-        PageRelease::Delayed => FREED_PAGES_MS,
-        PageRelease::Immediate => 0,
-    };
-    if std::env::var_os(OS.allocator_variable()).is_some() {
-        return;
+/// The size classes in which more than one of `share` cells is free. Large allocations have pages of their own, and no slab.
+pub(crate) fn sparse_classes(share: u64) -> SparseClasses {
+    read_sparse_classes(share as usize).unwrap_or_default()
+}
+
+fn read_sparse_classes(share: usize) -> tikv_jemalloc_ctl::Result<SparseClasses> {
+    epoch::advance()?;
+    let mut sparse = SparseClasses::default();
+    let bins: u32 = "arenas.nbins\0".name().read()?;
+    for bin in 0..bins {
+        let slab_cells: u32 = format!("arenas.bin.{bin}.nregs\0").name().read()?;
+        let slabs: usize = format!("stats.arenas.{ALL_ARENAS}.bins.{bin}.curslabs\0").name().read()?;
+        let used_cells: usize = format!("stats.arenas.{ALL_ARENAS}.bins.{bin}.curregs\0").name().read()?;
+        let cells = slabs * slab_cells as usize;
+        let free_cells = cells.saturating_sub(used_cells);
+        // Fewer free cells than a slab has cannot release one.
+        if free_cells > (cells / share).max(slab_cells as usize) {
+            let size: usize = format!("arenas.bin.{bin}.size\0").name().read()?;
+            sparse.sizes.push(size);
+            sparse.free_bytes += (free_cells * size) as u64;
+        }
     }
-    let arenas = 0..arenas::narenas::read().unwrap_or(0);
-    let names = arenas.map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
-    for name in names.chain(["arenas.dirty_decay_ms\0".to_owned()]) {
-        // An arena that does not exist yet has no setting. Writing the same time again would restart the decay.
-        if Access::<isize>::read(name.name()).is_ok_and(|ms| ms != decay_ms && ms != KEPT_PAGES_MS) {
-            let _ = Access::<isize>::write(name.name(), decay_ms);
+    Ok(sparse)
+}
+
+/// Lets the calling thread allocate from the one arena that holds all values. Each thread that stores values must call it.
+///
+/// A thread fills only the free cells of its own arena. A value that defragmentation moves out of another one takes new memory,
+/// long before its old slab is empty. The threads keep their caches, so they seldom take a lock of the arena.
+pub fn use_arena_of_values() {
+    // This fails only for an arena that does not exist.
+    let _ = "thread.arena\0".name().write(VALUE_ARENA);
+}
+
+/// While it exists, the calling thread allocates directly from the arena of values, which it keeps afterwards. Its cache would
+/// return the cell that it has just freed, in the same sparse slab.
+pub(crate) struct UncachedThread {
+    had_cache: bool,
+}
+
+impl UncachedThread {
+    pub(crate) fn begin() -> Self {
+        use_arena_of_values();
+        let is_enabled = "thread.tcache.enabled\0".name();
+        Self { had_cache: is_enabled.read() == Ok(true) && is_enabled.write(false).is_ok() }
+    }
+}
+
+impl Drop for UncachedThread {
+    fn drop(&mut self) {
+        if self.had_cache {
+            let _ = "thread.tcache.enabled\0".name().write(true);
         }
     }
 }
@@ -102,12 +135,17 @@ pub fn flush_cache_of_thread() -> tikv_jemalloc_ctl::Result<()> {
 
 /// Returns free pages to the operating system (MEMORY PURGE). Fails if an arena rejects the setting.
 pub fn purge() -> tikv_jemalloc_ctl::Result<()> {
+    let _alone = DECAY_TIMES.lock();
     (0..arenas::narenas::read()?).try_for_each(purge_arena)
 }
 
-/// As [`purge`], only for the arena that large allocations share. Its number follows those of the threads' arenas.
-pub(crate) fn purge_large() -> tikv_jemalloc_ctl::Result<()> {
-    purge_arena(opt::narenas::read()?)
+/// Sets whether the pages of large allocations return to the system as soon as they are freed, or after the usual time.
+pub(crate) fn set_immediate_release(is_immediate: bool) -> tikv_jemalloc_ctl::Result<()> {
+    let _alone = DECAY_TIMES.lock();
+    let decay_ms: isize = if is_immediate { 0 } else { "opt.dirty_decay_ms\0".name().read()? };
+    // The number of their arena follows those of the threads' arenas.
+    let name = format!("arena.{}.dirty_decay_ms\0", opt::narenas::read()?);
+    name.name().write(decay_ms)
 }
 
 fn purge_arena(arena: u32) -> tikv_jemalloc_ctl::Result<()> {
@@ -122,18 +160,11 @@ fn purge_arena(arena: u32) -> tikv_jemalloc_ctl::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use tikv_jemalloc_ctl::{Access, AsName};
-
-    use super::{FREED_PAGES_MS, LATE_PAGES_MS, PageRelease, bytes, purge, report, set_page_release};
+    use super::{bytes, purge, read_sparse_classes, report};
 
     #[test]
     fn jemalloc_answers() {
-        // A unit test need not have the program's settings, and jemalloc's own default equals `KEPT_PAGES_MS`.
-        let setting = "arena.0.dirty_decay_ms\0".name();
-        setting.write(LATE_PAGES_MS).expect("the first arena is there");
-        set_page_release(PageRelease::Delayed);
-        let decay_ms: isize = setting.read().expect("the first arena is there");
-        assert!(decay_ms == FREED_PAGES_MS || std::env::var_os("MALLOC_CONF").is_some());
+        assert!(read_sparse_classes(32).expect("statistics").sizes.is_sorted());
         purge().expect("purged");
         let now = bytes();
         assert!(now.resident >= now.active && now.active >= now.allocated);

@@ -1,60 +1,51 @@
-//! The memory of the process as a whole. The store counts only its data.
+//! The memory of the process as a whole. The store's ledger has the accounts, and `docs/memory.md` explains the model.
 //!
+//! - [`clients`]: the bound on the memory of all clients
+//! - [`admission`]: clients wait for memory
+//! - [`grants`]: the division of a node's limit among the primaries
+//! - [`resident`]: keeps resident memory near the ledger
 //! - [`allocator`]: jemalloc's statistics, and the release of free memory
-//! - [`headroom`]: the reserve of `maxmemory` against fragmentation
 //! - [`import_monitor`]: warns of imports that do not fit into memory
 
+pub mod admission;
 pub mod allocator;
-pub mod headroom;
+pub mod clients;
+pub mod grants;
 pub(crate) mod import_monitor;
+pub mod resident;
+
+use std::sync::atomic::Ordering;
 
 use crate::Hub;
-use crate::clients::Client;
-use crate::events::action::Cause;
-use crate::scripting::Scripting;
+use crate::mailboxes::persistence::Restriction;
 
 impl Hub {
-    /// Counts the memory that clients share, adjusts the headroom, starts a scheduled training, and warns if an import
-    /// causes evictions. Call it from one thread, a few times per second.
+    /// The timer's work on memory. Call it from one thread, ten times a second.
     pub fn check_memory(&self) {
-        self.keyspace.tick_curve(self.stats.reads(), self.clock.wall_ms());
-        self.keyspace.tick_compression(self.clock.wall_ms());
-        let share_bytes = self.config.load().shared_limit_bytes();
+        let now_ms = self.clock.wall_ms();
+        let config = self.config.load();
+        self.keyspace.tick_curve(self.stats.reads(), now_ms);
+        self.keyspace.tick_compression(now_ms);
+        let share_bytes = config.shared_limit_bytes();
         self.tracking.set_max_bytes(share_bytes as usize);
         // One large script may exceed the share until the next one arrives. Other clients must not be evicted for it.
         let script_bytes =
             self.scripting.cache.bytes().min(if share_bytes == 0 { u64::MAX } else { share_bytes });
         self.clients.memory.set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
-        let Scripting { cache, functions, .. } = &self.scripting;
-        let lua_bytes =
-            cache.interpreter_bytes() + functions.interpreter_bytes() + functions.current().bytes() as u64;
-        let evicted =
-            self.process.memory_headroom.adjust(&self.keyspace, self.clients.memory.bytes() + lua_bytes);
+        self.clients.memory.lua_bytes.store(self.scripting.lua_bytes(), Ordering::Relaxed);
+        self.clients.memory.awaits_victims.store(false, Ordering::Relaxed);
+        self.evict_stalled_clients(&config);
+        self.balance_clients(&config);
+        if !self.persistence.has(Restriction::Loading) {
+            self.tick_ledger();
+        }
+        let Some(removals) = self.keyspace.removals_unless_busy() else { return };
+        let evicted = removals
+            .evicted
+            .saturating_sub(self.process.checked_evictions.swap(removals.evicted, Ordering::Relaxed));
         self.record_evictions(evicted);
-        if let Some(warning) = self.process.import_monitor.check(evicted, self.clock.wall_ms()) {
+        if let Some(warning) = self.process.import_monitor.check(evicted, now_ms) {
             tracing::warn!("{warning}");
         }
-    }
-
-    /// Updates a client's share of `maxmemory-clients`, which may evict it or others. Returns whether it has a share.
-    pub fn update_client_share(&self, client: &Client, limit_bytes: u64) -> bool {
-        self.clients.count_memory(client, limit_bytes, |evicted, bytes| {
-            self.record_cut_off(evicted, Cause::ClientsMemory, bytes);
-        })
-    }
-
-    /// As [`Self::update_client_share`], and evicts some keys if the clients take memory that the data has used. The
-    /// caller holds no lock.
-    pub fn count_client_memory(&self, client: &Client, limit_bytes: u64) -> bool {
-        let has_share = self.update_client_share(client, limit_bytes);
-        let keyspace = &self.keyspace;
-        if self.process.memory_headroom.reserve_for_clients(keyspace, self.clients.memory.bytes())
-            && keyspace.is_over_limit()
-            && self.clients.paused(self.clock.wall_ms()).is_none()
-        {
-            // The reserve never causes an error.
-            let _ = keyspace.evict_for(keyspace.shard_map().any_shard(client.id), 0);
-        }
-        has_share
     }
 }

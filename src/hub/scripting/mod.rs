@@ -19,3 +19,12 @@ pub struct Scripting {
     pub running: running::RunningScripts,
     pub script_lock: script_lock::ScriptLock,
 }
+
+impl Scripting {
+    /// The memory of the Lua interpreters and the function libraries.
+    pub(crate) fn lua_bytes(&self) -> u64 {
+        self.cache.interpreter_bytes()
+            + self.functions.interpreter_bytes()
+            + self.functions.current().bytes() as u64
+    }
+}

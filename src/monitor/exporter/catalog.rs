@@ -223,9 +223,9 @@ catalog! {
         Gauge "larder_memory_max_bytes" []
             "Value of maxmemory; 0 for no limit."
             |now| now.hub.keyspace.limit_bytes();
-        Gauge "larder_memory_reserved_bytes" []
-            "Part of maxmemory withheld from data for clients, or because resident memory exceeds its target."
-            |now| now.hub.keyspace.reserved_bytes();
+        Gauge "larder_memory_clients_bytes" []
+            "Memory of clients, held requests and Lua, which may come on top of maxmemory."
+            |now| now.hub.clients_bytes();
         Gauge "larder_compressed_values" []
             "Strings that are compressed, including copies."
             |now| now.compression.values;
@@ -530,7 +530,7 @@ catalog! {
             |now| ms_as_seconds(now.status.replica_lag_ms);
         Gauge "larder_cluster_replica_pressure_bytes" []
             "Memory above maxmemory that this node, as a replica, asks other nodes to free."
-            |now| now.hub.keyspace.pressure_bytes();
+            |now| now.hub.total_pressure_bytes();
         Gauge "larder_cluster_migrations_active" []
             "Slot migrations in progress in the whole cluster."
             |now| now.view.table.migrations().len();

@@ -16,7 +16,7 @@ use crate::tick::{self, TICK_MS};
 use larder_cluster::absences::{Absences, Grace};
 use larder_cluster::id::NodeId;
 use larder_cluster::rebalance;
-use larder_cluster::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
+use larder_cluster::slot_table::{Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange};
 use larder_cluster::voters::{self, VoterCandidate};
 use larder_raft::{RaftStatus, ReconfigureOutcome};
 
@@ -131,7 +131,10 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
 fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     let table = Arc::clone(&node.consensus().table().borrow());
     if !table.is_placed() {
-        return Some(TableChange::Place(rebalance::place(&table)));
+        return Some(TableChange::Place(Placement {
+            now_ms: node.clock().wall_ms(),
+            ..rebalance::place(&table)
+        }));
     }
     if table.common_level() > table.level {
         tracing::info!(

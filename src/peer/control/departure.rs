@@ -297,7 +297,8 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
 /// the node has received slots again.
 async fn leave(node: &Arc<Node>) -> bool {
     node.local().set_left(true);
-    let change = TableChange::Leave { id: node.id(), incarnation: node.incarnation() };
+    let may_return = node.hub().shutdown_signal.requested().is_some();
+    let change = TableChange::Leave { id: node.id(), incarnation: node.incarnation(), may_return };
     loop {
         match node.tables().submit(change.clone()).await {
             Err(SubmitError::NoLeader) => sleep(Duration::from_millis(RETRY_MS)).await,

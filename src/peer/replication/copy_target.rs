@@ -112,6 +112,7 @@ impl IncomingCopy {
         }
         self.incoming.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
         let _claim = self.claim()?;
+        self.hub.process.resident.count_incoming(&self.hub.keyspace, records.len());
         let mut rest = records;
         while !rest.is_empty() {
             wait_for_training(&self.hub.keyspace).await;

@@ -174,11 +174,8 @@ impl SlotOwnership {
             self.hub.cluster.wake_waiting_clients();
             return true;
         }
-        if table.replicas > 0 {
-            self.hub.keyspace.set_rebalanced(true);
-        }
-        self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
-        state.eviction_delay.follow(&table);
+        let earlier = Arc::clone(&state.view.table);
+        state.eviction_delay.follow(&earlier, &table);
         self.drop_flushed_copies(&mut state);
         let lost = self.revoke(&mut state, &table);
         // Commands in the lost slots must end before the new view redirects clients to the next owner.

@@ -194,11 +194,15 @@ impl SlotOwnership {
         let held = stored.union(&state.view.table.owned_slots(self.process.id)).hash_part();
         let planned_bytes =
             keyspace.counted_bytes().saturating_sub(databases_bytes) / held.len().max(1) as u64 * missing;
-        if keyspace.has_room_for_copies(growth_bytes, planned_bytes) {
+        let budget = keyspace.ledger.budget();
+        if budget.admits_copy(growth_bytes.try_into().unwrap_or(i64::MAX), planned_bytes.cast_signed()) {
             return true;
         }
         // Without eviction, no wait makes room for the copy.
-        if keyspace.evicts() && state.eviction_delay.record_refusal(self.hub.clock.mono_ns() / 1_000_000) {
+        if keyspace.evicts()
+            && state.eviction_delay.record_refusal(self.hub.clock.mono_ms())
+            && !state.view.table.awaits_node(self.hub.clock.wall_ms())
+        {
             return true;
         }
         let needless = state.copies.outdated.without(slots).without(&state.copies.planned);
@@ -208,7 +212,7 @@ impl SlotOwnership {
         if self.hub.cluster.status().has_first_share() {
             due = due.intersection(&slots_of_stopping_owners(table));
         }
-        if databases_bytes.saturating_add(growth_bytes) <= keyspace.databases_share_bytes() {
+        if databases_bytes.saturating_add(growth_bytes) <= budget.share().cast_unsigned() {
             due = due.union(&table.used_databases());
         }
         // Stale keys make room when they are purged, so no valid key is displaced before that.

@@ -95,8 +95,6 @@ impl SlotOwnership {
         let unreplicated = owned.without(&SlotSet::from_ranges(&saved.complete)).without(&state.withheld);
         self.hub.replication.set_detached(&SlotSet::all());
         self.hub.replication.note_writes(|slot| unreplicated.contains(slot));
-        // The loaded keys may need a little more memory than before, which must not cost any of them.
-        keyspace.set_rebalanced(true);
         let complete = SlotSet::from_ranges(&saved.complete).intersection(&others);
         let outdated = SlotSet::from_ranges(&saved.outdated).intersection(&others);
         let copies = complete.union(&outdated);

@@ -64,6 +64,24 @@ impl Reply {
         self.out.limit_bytes = bytes;
     }
 
+    /// Sets a lower limit for [reads](Self::set_is_read), which the connection can repeat with more memory; 0 if it cannot.
+    #[inline]
+    pub fn set_read_limit(&mut self, bytes: usize) {
+        self.out.read_limit_bytes = bytes;
+    }
+
+    /// Sets whether the next replies are those of a request that changes nothing.
+    #[inline]
+    pub fn set_is_read(&mut self, is_read: bool) {
+        self.out.is_read = is_read;
+    }
+
+    /// Whether the [limit for reads](Self::set_read_limit) holds now.
+    #[inline]
+    pub fn is_repeatable(&self) -> bool {
+        self.out.is_read && self.out.read_limit_bytes != 0
+    }
+
     /// The [limit](Self::set_limit), if there is one.
     pub fn limit_bytes(&self) -> Option<usize> {
         Some(self.out.limit_bytes).filter(|bytes| *bytes != 0)
@@ -85,7 +103,7 @@ impl Reply {
     #[inline]
     pub fn enforce_limit(&mut self, mark: OutputMark) {
         if self.exceeds_limit() {
-            self.truncate_to(mark);
+            self.out.omitted_bytes = self.take_back(mark);
             self.out.is_truncated = true;
         }
     }
@@ -94,11 +112,41 @@ impl Reply {
     /// complete.
     #[inline]
     pub fn undo_truncation(&mut self, mark: OutputMark) -> bool {
-        let was_truncated = std::mem::take(&mut self.out.is_truncated);
+        let was_truncated = self.is_truncated();
         if was_truncated {
-            self.truncate_to(mark);
+            self.take_back(mark);
         }
         was_truncated
+    }
+
+    /// Removes the output since `mark`, and its truncation. Returns about the memory that all of it would take.
+    #[cold]
+    pub fn take_back(&mut self, mark: OutputMark) -> usize {
+        let bytes = self.memory_bytes() + std::mem::take(&mut self.out.omitted_bytes);
+        self.truncate_to(mark);
+        self.out.is_truncated = false;
+        bytes - self.memory_bytes()
+    }
+
+    /// Whether the output has taken memory, or has tried to, since [`Self::accept_growth`].
+    #[inline]
+    pub fn has_grown(&self) -> bool {
+        self.out.has_grown
+    }
+
+    /// See [`Self::has_grown`].
+    pub fn accept_growth(&mut self) {
+        self.out.has_grown = false;
+    }
+
+    /// Frees the capacity beyond the present output.
+    pub fn shrink(&mut self) {
+        self.out.tail().shrink_to(limits::REPLY_RETAINED_BYTES);
+    }
+
+    /// See [`Output::lend_stored`].
+    pub fn lend_stored(&mut self, lend: impl FnMut(Bytes) -> Bytes) {
+        self.out.lend_stored(lend);
     }
 
     /// Drops all pending output with its memory. Earlier marks are invalid.
@@ -182,6 +230,8 @@ impl Reply {
     #[inline]
     fn short_bulk(&mut self, bytes: &[u8]) {
         if !self.out.make_room(HEADER_MAX + SHORT_MAX) {
+            // The string itself is far shorter than the room for its moves.
+            self.out.omitted_bytes -= HEADER_MAX + SHORT_MAX - bytes.len() - b"$00\r\n\r\n".len();
             return;
         }
         let buffer = self.out.tail();
@@ -227,11 +277,20 @@ impl Reply {
 
     /// `$length` and the bytes, shared if there are many.
     pub fn bulk_shared(&mut self, bytes: Bytes) {
+        self.bulk_by(bytes, Output::append_shared);
+    }
+
+    /// As [`Self::bulk_shared`], for a whole value of the store. It does not count as [memory](Self::memory_bytes) of the reply.
+    pub fn bulk_stored(&mut self, bytes: Bytes) {
+        self.bulk_by(bytes, Output::append_stored);
+    }
+
+    fn bulk_by(&mut self, bytes: Bytes, append: impl FnOnce(&mut Output, Bytes)) {
         if bytes.len() < limits::SHARED_REPLY_MIN {
             return self.bulk(&bytes);
         }
         self.header(b'$', bytes.len() as i64);
-        self.out.append_shared(bytes);
+        append(&mut self.out, bytes);
         self.out.extend(b"\r\n");
     }
 
@@ -444,9 +503,9 @@ impl Reply {
         self.out.is_empty()
     }
 
-    /// See [`Output::sent_bytes`].
-    pub fn sent_bytes(&self) -> usize {
-        self.out.sent_bytes()
+    /// See [`Output::memory_bytes`].
+    pub fn memory_bytes(&self) -> usize {
+        self.out.memory_bytes()
     }
 
     /// See [`Output::allocated_bytes`].

@@ -26,7 +26,6 @@ use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_config::Config;
 use larder_hub::clients::flag;
-use larder_hub::events::action::Cause;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
 
@@ -53,7 +52,7 @@ impl Backpressure {
 
 /// Limits the next reply on a link from a gateway, whatever the replies to other clients before it. Returns its start.
 pub(super) fn begin_link_reply(worker: &WorkerLocal, reply: &mut Reply) -> OutputMark {
-    let limit_bytes = worker.state.config().clients_limit_bytes() as usize;
+    let limit_bytes = worker.hub.forwarded_limit_bytes(worker.state.config());
     if limit_bytes != 0 {
         reply.set_limit(reply.pending_bytes() + worker.hub.clients.memory.link_reply_room(limit_bytes));
     }
@@ -87,14 +86,31 @@ impl Connection {
     /// Bound of the replies while they are written, before `maxmemory-clients` can count them; 0 for none.
     #[inline]
     pub(super) fn reply_limit_bytes(&self, config: &Config) -> usize {
-        if self.guard.client.has(flag::NO_EVICT) { 0 } else { config.clients_limit_bytes() as usize }
+        if self.guard.client.has(flag::NO_EVICT) {
+            0
+        } else {
+            self.guard.context.hub.reply_limit_bytes(config)
+        }
+    }
+
+    /// Sets the bounds for the replies of a batch. A read that needs more than a quarter of the limit only measures its reply, and asks for that.
+    #[inline]
+    pub(super) fn limit_replies(&self, config: &Config, reply: &mut Reply) {
+        let limit_bytes = self.reply_limit_bytes(config);
+        if limit_bytes == 0 {
+            return;
+        }
+        let taken_bytes = reply.pending_bytes() + self.guard.client.reserved_bytes.load(Ordering::Relaxed);
+        reply.set_limit(taken_bytes + limit_bytes);
+        if self.movable.session.link().is_none() {
+            reply.set_read_limit(taken_bytes + config.shared_limit_bytes() as usize);
+        }
     }
 
     /// Closes the connection without any of its replies, because a part of them is missing.
     #[cold]
     pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
-        worker.hub.record_cut_off(&self.guard.client, Cause::ClientsMemory, reply.pending_bytes());
-        worker.hub.clients.evict_client(&self.guard.client);
+        worker.hub.evict_client(&self.guard.client, reply.pending_bytes());
         reply.discard();
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.discard_batch();
@@ -117,16 +133,15 @@ impl Connection {
     /// evict this client or others.
     #[cold]
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
-        let has_admission = self.update_admission();
         self.publish_input_size();
         let has_cold_reads = self.publish_cold_reads();
         self.use_certificate(worker);
-        let limit_bytes = worker.state.config().clients_limit_bytes();
+        let has_ticket = self.update_ticket(worker.state.config());
         let client = &self.guard.client;
         let is_in_handshake = self.stream.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
-        let has_share = worker.hub.count_client_memory(client, limit_bytes);
-        self.must_report = has_share || has_admission || has_cold_reads || is_in_handshake;
+        let has_share = worker.hub.count_client_memory(client, worker.state.config());
+        self.must_report = has_share || has_ticket || has_cold_reads || is_in_handshake;
     }
 
     /// Updates the bytes of the client's reads from the flash tier. Returns whether it has any.

@@ -1,6 +1,7 @@
 //! Executes the requests in a connection's input, until one must wait or a bound of the connection is reached.
 
 use std::mem;
+use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::connection::scratch::{Executor, Scratch, reply_buffer};
 use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::session::Closing;
+use larder_command::core::session::{Closing, ReplyMemory};
 use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, read_ahead};
 use larder_gateway::GatewayContext;
 use larder_resp::ahead::ScannedRequests;
@@ -37,6 +38,15 @@ impl Connection {
         if budget.requests == 0 {
             return NextStep::Yield;
         }
+        // A client that has given up may have written the key again since.
+        if self.movable.has_waited && self.stream.has_ended() {
+            return NextStep::Close;
+        }
+        if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory
+            && !self.take_reply_memory(&mut scratch.worker, bytes)
+        {
+            return self.on_no_input();
+        }
         let input = mem::take(&mut self.movable.input);
         let Scratch { worker, scanned, output, .. } = scratch;
         let executor = Executor { worker, scanned, output };
@@ -53,8 +63,10 @@ impl Connection {
             let used = self.execute(&input[start..], None, executor, budget);
             (input, start + used)
         };
-        if input.len() - consumed < waiting_bytes {
-            self.end_admission();
+        self.movable.has_waited &= input.len() - consumed == waiting_bytes;
+        self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
+        if self.movable.session.reply_memory == ReplyMemory::Refused {
+            self.movable.session.reply_memory = ReplyMemory::Unasked;
         }
         if consumed < input.len() {
             self.movable.input = input;
@@ -85,13 +97,12 @@ impl Connection {
         let config = worker.state.config();
         let pause_bytes = self.high_watermark(config);
         let hard_bytes = self.guard.client.output_limit(&config.client_output_buffer_limit).hard_bytes;
-        let limit_bytes = self.reply_limit_bytes(config);
         self.movable.missing_bytes = 0;
         self.use_certificate(worker);
         let mut unsent = self.movable.unsent.take();
         let start = unsent.as_deref().map(Reply::mark);
         let reply = reply_buffer(&mut unsent, output, self.movable.protocol);
-        reply.set_limit(limit_bytes);
+        self.limit_replies(worker.state.config(), reply);
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.begin_batch(worker, reply, pause_bytes);
         }
@@ -209,6 +220,7 @@ impl Connection {
         self.movable.scanner.release_excess();
         self.movable.protocol = reply.proto();
         reply.set_limit(0);
+        reply.set_read_limit(0);
         if reply.is_truncated() {
             return self.evict_for_reply(worker, reply);
         }
@@ -301,6 +313,11 @@ impl Connection {
                 if !pipeline.submit(&mut context, reply, args, raw, slot) {
                     return false;
                 }
+            }
+            (CommandOutcome::Retry, _)
+                if matches!(self.movable.session.reply_memory, ReplyMemory::Awaited(_)) =>
+            {
+                return false;
             }
             (CommandOutcome::Retry, pipeline) => {
                 if pipeline.as_mut().is_some_and(|pipeline| pipeline.wait_until_drained()) {

@@ -13,7 +13,7 @@
 //!   most `Config::backlog_bytes` of input are read. `backpressure` relaxes both bounds for a client that sends on
 //!   without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
-//! - A request with a large value reads on only after its admission (`read_buffer`).
+//! - Large requests and replies first take their memory from the ledger (`read_buffer`).
 //!
 //! The files are:
 //! ```text
@@ -53,7 +53,9 @@ use tracing::debug;
 
 use crate::net::listener::ListenerKind;
 use crate::net::stream::ClientStream;
-use larder_base::limits::{WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
+use larder_base::limits::{
+    READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
+};
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
@@ -80,14 +82,12 @@ pub(crate) struct Connection {
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
     batched: Option<BatchedInput>,
     backpressure: Backpressure,
-    /// The client may have a share of `maxmemory-clients`, an admission or reads from the flash tier, or be in its TLS handshake.
+    /// The client may have a share of `maxmemory-clients`, a ticket or reads from the flash tier, or be in its TLS handshake.
     must_report: bool,
     /// The TLS handshake has yet to show whether the client's certificate names a user.
     awaits_certificate: bool,
     /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
     pause: Option<Pin<Box<Sleep>>>,
-    /// Set while an incomplete request waits for its admission.
-    admission_timer: Option<Pin<Box<Sleep>>>,
     waker: Option<Waker>,
     /// Requests that the gateway has forwarded. On other ports it exists only during a PURGE.
     pipeline: Option<Box<Pipeline>>,
@@ -98,6 +98,8 @@ pub(crate) struct Connection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionState {
     Open,
+    /// Drops the rest of a value for which there is no memory, so that its client gets to read the error. Then it is `Closing`.
+    Discarding,
     /// Executes nothing more, and closes when all replies are written.
     Closing,
     /// Closes at once, without further replies.
@@ -158,7 +160,6 @@ impl Connection {
             backpressure: Backpressure::Normal,
             must_report: true,
             pause: None,
-            admission_timer: None,
             waker: None,
             pipeline: None,
             guard,
@@ -232,6 +233,7 @@ impl Connection {
         }
         match (self.movable.state, &self.movable.unsent) {
             (ConnectionState::Aborted, _) => return NextStep::Close,
+            (ConnectionState::Discarding, _) => return self.discard_input(cx, scratch, budget),
             (ConnectionState::Closing, Some(_)) => {
                 self.guard.client.set(flag::CLOSING, true);
                 return NextStep::Wait;
@@ -252,6 +254,9 @@ impl Connection {
             }
             (ConnectionState::Open, _) => {}
         }
+        if scratch.worker.hub.clients.memory.awaits_victims() {
+            return NextStep::Yield;
+        }
         if self.is_paused(cx) {
             return self.read_while_paused(cx, scratch, budget);
         }
@@ -270,13 +275,14 @@ impl Connection {
             self.movable.state = ConnectionState::Closing;
             return NextStep::Continue;
         }
+        if self.keeps_requests()
+            && let Err(next) = self.take_input_memory(cx, scratch, READ_BYTES)
+        {
+            return next;
+        }
         if self.movable.input.is_empty() {
             return self.read(cx, scratch, budget);
         }
-        if !self.admit(self.movable.input.len() - self.movable.consumed) {
-            return self.wait_for_admission(cx);
-        }
-        self.admission_timer = None;
         self.read_more(cx, scratch, budget, usize::MAX)
     }
 
@@ -315,8 +321,8 @@ impl Connection {
         if signals & signal::KILL != 0 {
             self.movable.state = ConnectionState::Aborted;
         }
-        // A client that waits for another node or for its admission is not idle.
-        if signals & signal::IDLE != 0 && !self.awaits_remote_replies() && self.admission_timer.is_none() {
+        // A client that waits for another node or for memory is not idle.
+        if signals & signal::IDLE != 0 && !self.awaits_remote_replies() && self.movable.ticket.is_none() {
             debug!("closing {}: it was idle for longer than `timeout`", self.guard.client.peer);
             self.movable.state = ConnectionState::Aborted;
         }
@@ -441,7 +447,7 @@ impl Connection {
                 if self.movable.unsent.take().is_some() {
                     self.backpressure = Backpressure::Normal;
                     self.guard.client.output_bytes.store(0, Ordering::Relaxed);
-                    self.guard.client.output_sent_bytes.store(0, Ordering::Relaxed);
+                    self.guard.client.output_memory_bytes.store(0, Ordering::Relaxed);
                 }
             }
             Poll::Ready(Err(error)) => {
@@ -460,7 +466,8 @@ impl Connection {
         let unsent = self.movable.unsent.get_or_insert_with(|| Box::new(mem::take(output)));
         let client = &self.guard.client;
         client.output_bytes.store(remaining_bytes, Ordering::Relaxed);
-        client.output_sent_bytes.store(unsent.sent_bytes(), Ordering::Relaxed);
+        client.output_memory_bytes.store(unsent.memory_bytes(), Ordering::Relaxed);
+        unsent.lend_stored(|value| worker.hub.clients.memory.lent_values.lend(value));
         if has_progress {
             self.backpressure.on_progress();
         }

@@ -1,58 +1,33 @@
 //! Input of a connection: reads from the socket, batches short requests, and buffers incomplete ones.
 //!
-//! A request with a large value waits for its [admission](larder_hub::clients::admission), and then gets a buffer of its final
-//! size, which the value can keep. A value is large if it exceeds [`READ_BYTES`], so only an authenticated client can announce one.
-//! The request asks once [`ADMISSION_INPUT_MIN_BYTES`] of it have arrived, and again for each further large value. If it exceeds
-//! `maxmemory` or has lost its admission, its buffer grows and counts like any other.
+//! The buffer of a large request grows in steps, each of which [waits for its memory](larder_hub::memory::admission). The last one
+//! has the final size, so the value can keep the buffer.
 //!
 //! Bounds: those of the connection. An announced length alone reserves no memory.
 
-use std::mem;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use larder_base::limits::{
-    ADMISSION_INPUT_MIN_BYTES, ADMISSION_RETRY_MS, READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES,
-};
+use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::session::ReplyMemory;
 use larder_command::dispatch::prefetch::Access;
-use larder_hub::clients::admission::Ticket;
+use larder_config::Config;
 use larder_hub::clients::flag;
 use larder_hub::events::action::Cause;
-use larder_resp::error::ProtocolError;
+use larder_hub::memory::admission::{Grant, Purpose, Ticket};
+use larder_resp::error::{Error, ProtocolError};
 use larder_store::index::prefetch::PrefetchTarget;
 
 /// Room behind a long argument, for options such as `EX 3600`. Otherwise the buffer would have to grow once more.
 const OPTIONS_BYTES: usize = 128;
+/// The buffer for a large value is at most this many times as long as its input. So a client must send a part of what it announces,
+/// and the growth copies a seventh of the value at most.
+const GROWTH_FACTOR: usize = 8;
 
-/// The admission of a connection's request.
-#[derive(Default)]
-pub(super) enum Admission {
-    /// The request has not asked for it.
-    #[default]
-    Unneeded,
-    /// The request is admitted, or waits for it.
-    Queued(Ticket),
-    /// The request needs no ticket. `CLIENT NO-EVICT` exempts a client, and a waiting link would delay all its clients.
-    Exempt,
-    /// The request has stalled while others waited.
-    Lost,
-    /// The gateway has a copy of the request. The ticket covers it until the reply, or until the client has more `commands`.
-    Forwarded { ticket: Ticket, commands: u64 },
-}
-
-impl Admission {
-    /// Whether the buffer is allocated ahead of its input. Its spare part takes no further resident memory.
-    #[inline]
-    fn has_reserved_buffer(&self) -> bool {
-        matches!(self, Self::Queued(_) | Self::Exempt)
-    }
-}
+const NO_ROOM: Error = Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
 
 impl Connection {
     /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The connection has no
@@ -125,11 +100,9 @@ impl Connection {
 
     /// Keeps input that was not executed. The connection's buffer must be empty.
     pub(super) fn buffer_input(&mut self, rest: &[u8]) {
-        // An admitted request gets its buffer from `admit`, and a waiting one needs no room.
-        if self.admit(rest.len()) && !self.movable.admission.has_reserved_buffer() {
-            let room = (self.movable.missing_bytes + OPTIONS_BYTES).clamp(READ_GROWTH_BYTES, READ_BYTES);
-            self.movable.input.reserve_exact(rest.len() + room);
-        }
+        // A long value must ask for its memory, which the next read does.
+        let room = (self.movable.missing_bytes + OPTIONS_BYTES).max(READ_GROWTH_BYTES);
+        self.movable.input.reserve_exact(rest.len() + if room <= READ_BYTES { room } else { 0 });
         self.movable.input.extend_from_slice(rest);
     }
 
@@ -148,7 +121,14 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
-        self.reserve_input();
+        let step = self.compact_input();
+        if step != 0 || self.movable.ticket.as_ref().is_some_and(Ticket::has_turn) {
+            if let Err(next) = self.take_input_memory(cx, scratch, step) {
+                return next;
+            }
+            self.movable.input.reserve_exact(step);
+            self.publish_input_size();
+        }
         match self.stream.poll_read_append(cx, &mut self.movable.input) {
             Poll::Pending => self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => {
@@ -170,21 +150,33 @@ impl Connection {
         }
         scratch.worker.hub.record_cut_off(&self.guard.client, Cause::QueryLimit, input_bytes);
         scratch.worker.state.stats.query_limit_closed.add(1);
+        self.refuse_input(cx, scratch, &ProtocolError::TooMuchInput.into(), ConnectionState::Closing)
+    }
+
+    /// Drops the input, and ends the connection through `state`.
+    #[cold]
+    fn refuse_input(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        error: &Error,
+        state: ConnectionState,
+    ) -> NextStep {
         if self.movable.blocked.is_some() || self.awaits_remote_replies() {
             return NextStep::Close;
         }
         self.movable.input = Vec::new();
         self.movable.consumed = 0;
         let reply = reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol);
-        reply.error(&ProtocolError::TooMuchInput.into());
-        self.movable.state = ConnectionState::Closing;
+        reply.error(error);
+        self.movable.state = state;
         self.finish_batch(cx, scratch);
         NextStep::Continue
     }
 
-    /// Makes room for the next read. It drops used input once that is the larger part, so each byte is moved
-    /// once on average. The buffer grows by the missing bytes, but to about twice the received ones at most.
-    fn reserve_input(&mut self) {
+    /// Drops used input once that is the larger part, so each byte is moved once on average. Returns the room that the next read
+    /// needs, or 0 if it has enough.
+    fn compact_input(&mut self) -> usize {
         if self.movable.consumed > self.movable.input.len() / 2 {
             self.movable.input.drain(..self.movable.consumed);
             self.movable.consumed = 0;
@@ -194,103 +186,136 @@ impl Connection {
         }
         let length = self.movable.input.len();
         let spare = self.movable.input.capacity() - length;
-        if spare < READ_MIN_BYTES && spare < self.movable.missing_bytes.max(1) {
-            let step = if self.movable.missing_bytes > READ_GROWTH_BYTES {
-                (self.movable.missing_bytes + OPTIONS_BYTES).min(length.max(READ_BYTES))
-            } else {
-                READ_GROWTH_BYTES.max(length / 2)
-            };
-            self.movable.input.reserve_exact(step);
+        let missing_bytes = self.movable.missing_bytes;
+        if spare >= READ_MIN_BYTES || spare >= missing_bytes.max(1) {
+            return 0;
         }
+        if missing_bytes <= READ_GROWTH_BYTES {
+            return READ_GROWTH_BYTES.max(length / 2);
+        }
+        let mut capacity = length + missing_bytes + OPTIONS_BYTES;
+        while capacity / GROWTH_FACTOR >= length + READ_GROWTH_BYTES {
+            capacity /= GROWTH_FACTOR;
+        }
+        capacity - length
     }
 
-    /// Allocates the buffer for an incomplete request with a large value, of which `received_bytes` have arrived. Returns
-    /// false if the request must wait. Other requests need nothing.
+    /// Whether the client has much memory in requests that were read, and that its next ones would add to.
     #[inline]
-    pub(super) fn admit(&mut self, received_bytes: usize) -> bool {
-        let request_bytes = received_bytes + self.movable.missing_bytes;
-        self.movable.scanner.incomplete_bulk_bytes() <= READ_BYTES
-            || received_bytes < ADMISSION_INPUT_MIN_BYTES
-            || request_bytes <= self.movable.input.capacity() - self.movable.consumed
-            || self.admit_large(request_bytes)
+    pub(super) fn keeps_requests(&self) -> bool {
+        let client = &self.guard.client;
+        client.queued_bytes.load(Ordering::Relaxed) + client.gateway_bytes.load(Ordering::Relaxed)
+            > READ_BYTES
     }
 
+    /// Takes `bytes` for further input.
+    ///
+    /// # Errors
+    /// The next step, if the connection must wait or its request can never fit.
     #[cold]
-    fn admit_large(&mut self, request_bytes: usize) -> bool {
-        let hub = &self.guard.context.hub;
+    pub(super) fn take_input_memory(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        bytes: usize,
+    ) -> Result<(), NextStep> {
+        self.publish_input_size();
+        let worker = &mut scratch.worker;
         let client = &self.guard.client;
-        let config = hub.config.load();
-        if exceeds(request_bytes, config.maxmemory.bytes())
-            || exceeds(request_bytes, config.client_query_buffer_limit)
-            || matches!(self.movable.admission, Admission::Lost)
+        let mut max_bytes = worker.hub.client_bounds(worker.state.config()).request_max;
+        // A value keeps its buffer, so it may be as large as the cache.
+        if self.movable.scanner.incomplete_bulk_bytes() > READ_BYTES
+            && self.movable.session.transaction.is_none()
         {
-            return true;
+            max_bytes = max_bytes.max(worker.hub.keyspace.ledger.budget().limit);
         }
-        if !self.movable.admission.has_reserved_buffer() {
-            // The ticket of a forwarded request must end before the client gets another.
-            self.movable.admission = Admission::Unneeded;
-            self.movable.admission = if client.has(flag::NO_EVICT | flag::LINK) {
-                Admission::Exempt
-            } else {
-                Admission::Queued(hub.clients.admissions.join(client, request_bytes))
-            };
+        let needed_bytes = client.memory_bytes() - client.query_free_bytes.load(Ordering::Relaxed)
+            + self.movable.missing_bytes;
+        let can_fit = needed_bytes <= max_bytes as usize || client.has(flag::NO_EVICT | flag::LINK);
+        match if can_fit { self.take_memory(worker, bytes, Purpose::Input) } else { Grant::Refused } {
+            Grant::Granted => Ok(()),
+            Grant::Later => Err(self.on_no_input()),
+            // The gateway's earlier requests will free their memory, and wake the connection.
+            Grant::Refused if self.awaits_remote_replies() && self.keeps_requests() => Err(NextStep::Wait),
+            Grant::Refused => {
+                worker.hub.count_client_eviction(&self.guard.client, needed_bytes);
+                Err(self.refuse_input(cx, scratch, &NO_ROOM, ConnectionState::Discarding))
+            }
         }
-        if let Admission::Queued(ticket) = &self.movable.admission
-            && !ticket.ask(request_bytes, config.clients_limit_bytes(), hub.clock.mono_ns())
-        {
+    }
+
+    /// Takes the `bytes` for which the reply of the next request waits. Returns false if it must wait on.
+    #[cold]
+    pub(super) fn take_reply_memory(&mut self, worker: &mut WorkerLocal, bytes: usize) -> bool {
+        let config = worker.state.config();
+        let all_bytes = self.guard.client.output_memory_bytes.load(Ordering::Relaxed) + bytes;
+        // Only a client that sends on without reading has so many earlier replies.
+        if all_bytes > worker.hub.client_bounds(config).request_max as usize + config.backlog_bytes() {
+            worker.hub.evict_client(&self.guard.client, all_bytes);
             return false;
         }
-        let input = &mut self.movable.input;
-        input.drain(..self.movable.consumed);
-        self.movable.consumed = 0;
-        // If the system refuses so much address space, the buffer grows with its input.
-        let _ = input.try_reserve_exact(request_bytes + OPTIONS_BYTES - input.len());
+        self.movable.session.reply_memory = match self.take_memory(worker, bytes, Purpose::Reply) {
+            Grant::Later => return false,
+            Grant::Refused => ReplyMemory::Refused,
+            Grant::Granted => {
+                self.guard.client.reserved_bytes.store(bytes, Ordering::Relaxed);
+                worker.hub.count_client_memory(&self.guard.client, worker.state.config());
+                ReplyMemory::Unasked
+            }
+        };
         true
     }
 
-    /// Reads nothing until the request's turn, or until it is time to ask again.
+    fn take_memory(&mut self, worker: &mut WorkerLocal, bytes: usize, purpose: Purpose) -> Grant {
+        self.must_report = true;
+        let grant = worker.hub.take_memory(&self.guard.client, &mut self.movable.ticket, bytes, purpose);
+        self.movable.has_waited |= grant == Grant::Later && purpose == Purpose::Input;
+        if grant == Grant::Granted {
+            worker.hub.process.resident.count_write(&worker.hub.keyspace, &mut worker.state.turnover, bytes);
+        }
+        grant
+    }
+
+    /// Gives up the ticket when it is no longer needed. Memory that may stay for any time gets no turn. Returns whether there is one.
+    pub(super) fn update_ticket(&mut self, config: &Config) -> bool {
+        let is_blocked = self.movable.blocked.as_ref().is_some_and(|blocked| !blocked.is_offloaded)
+            || self.pipeline.as_ref().is_some_and(|pipeline| pipeline.is_blocked());
+        let is_idle = self.movable.input.is_empty()
+            && self.movable.unsent.is_none()
+            && self.movable.blocked.is_none()
+            && !self.keeps_requests();
+        self.movable
+            .ticket
+            .take_if(|ticket| !ticket.is_needed(config) || (is_blocked || is_idle) && ticket.has_turn());
+        self.movable.ticket.is_some()
+    }
+
+    /// See [`ConnectionState::Discarding`].
     #[cold]
-    pub(super) fn wait_for_admission(&mut self, cx: &mut Context<'_>) -> NextStep {
-        let timer = self.admission_timer.insert(Box::pin(sleep(Duration::from_millis(ADMISSION_RETRY_MS))));
-        if timer.as_mut().poll(cx).is_ready() { NextStep::Yield } else { self.on_no_input() }
-    }
-
-    /// Ends the admission of a request that has run, unless it still waits for another node.
-    pub(super) fn end_admission(&mut self) {
-        self.admission_timer = None;
-        if let Admission::Queued(ticket) = mem::take(&mut self.movable.admission)
-            && self.awaits_remote_replies()
-        {
-            let commands = self.guard.client.commands.get();
-            self.movable.admission = Admission::Forwarded { ticket, commands };
+    pub(super) fn discard_input(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        budget: &mut TurnBudget,
+    ) -> NextStep {
+        self.guard.client.set(flag::CLOSING, true);
+        if self.movable.missing_bytes == 0 {
+            self.movable.state = ConnectionState::Closing;
+            return NextStep::Continue;
         }
-    }
-
-    /// Notices the loss or the end of an admission. While it lasts, evicts keys for the bytes that have arrived, as their
-    /// write would do later. Returns whether there is an admission to look after. The caller holds no lock.
-    pub(super) fn update_admission(&mut self) -> bool {
-        let hub = &self.guard.context.hub;
-        let client = &self.guard.client;
-        match &self.movable.admission {
-            Admission::Queued(ticket) if ticket.is_lost() => {
-                self.movable.admission = Admission::Lost;
-                self.movable.input.shrink_to(self.movable.input.len() + READ_GROWTH_BYTES);
-            }
-            Admission::Queued(_) if hub.clients.paused(hub.clock.wall_ms()).is_none() => {
-                let shard = hub.keyspace.shard_map().any_shard(client.id);
-                // The write itself gets the error if no key may be evicted.
-                let _ = hub.keyspace.evict_for(shard, hub.clients.admissions.arrived_bytes());
-            }
-            Admission::Forwarded { ticket, commands }
-                if ticket.is_lost()
-                    || *commands != client.commands.get()
-                    || !self.awaits_remote_replies() =>
-            {
-                self.movable.admission = Admission::Unneeded;
-            }
-            _ => {}
+        if budget.reads == 0 {
+            return NextStep::Yield;
         }
-        !matches!(self.movable.admission, Admission::Unneeded)
+        budget.reads -= 1;
+        match self.stream.poll_read(cx, &mut scratch.input) {
+            Poll::Pending => self.on_no_input(),
+            Poll::Ready(Ok(length)) if length > 0 => {
+                self.count_read(&scratch.worker, length);
+                self.movable.missing_bytes = self.movable.missing_bytes.saturating_sub(length);
+                NextStep::Continue
+            }
+            Poll::Ready(_) => NextStep::Close,
+        }
     }
 
     /// Updates the buffer sizes in CLIENT LIST.
@@ -298,8 +323,7 @@ impl Connection {
         let client = &self.guard.client;
         client.query_bytes.store(self.movable.input.len() - self.movable.consumed, Ordering::Relaxed);
         let spare_bytes = self.movable.input.capacity() - self.movable.input.len();
-        let free_bytes = if self.movable.admission.has_reserved_buffer() { 0 } else { spare_bytes };
-        client.query_free_bytes.store(free_bytes, Ordering::Relaxed);
+        client.query_free_bytes.store(spare_bytes, Ordering::Relaxed);
     }
 
     /// Adds a read of `length` bytes to the statistics, and tells the gateway of its time.

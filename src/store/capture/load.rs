@@ -1,4 +1,4 @@
-//! Stores the keys of a snapshot. Eviction runs first, as for a client's write.
+//! Stores the keys of a snapshot. They may use the overdraft, so all keys of a full server fit again.
 
 use std::borrow::Cow;
 
@@ -44,6 +44,7 @@ impl LoadedKey<'_> {
             let (queue, frequency) = meta.queue_and_frequency();
             db.restore_access_stats(key, queue, frequency, access_clock(accessed_ms));
         }
+        db.forget_order(key);
         stored.is_ok()
     }
 }
@@ -62,8 +63,7 @@ impl Keyspace {
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
         self.train_if_needed(wanted_bytes);
         let _turn = self.wait_for_flash(wanted_bytes);
-        let lock = |victim| Some(self.lock(victim));
-        if self.evict_to(self.tolerated_incoming_bytes(), shard, wanted_bytes, lock) == Err(OutOfMemory) {
+        if self.reclaimer(shard).before_load(wanted_bytes) == Err(OutOfMemory) {
             return keys.drain(..).count();
         }
         let mut guard = self.lock(shard);

@@ -28,12 +28,6 @@ const USED_BYTES_MIN: u64 = 1 << 20;
 const GAIN_MIN: f64 = 0.05;
 /// With this gain, a write must sweep only a few times its own size to make room, so even a full cache stops to evict.
 const LARGE_GAIN: f64 = 0.25;
-/// A cache has stopped to evict when this part of its limit is free.
-const FREE_SHARE: i64 = 8;
-/// During a training or a sweep, the memory may exceed the limit by this part of it, and pinned keys their share.
-pub(crate) const SWEEP_EXCESS_SHARE: i64 = 32;
-/// A sweep expands the strings with `COMPRESS no` up to twice that excess, so that eviction keeps up with it.
-const EXPANSION_EXCESS_SHARE: i64 = SWEEP_EXCESS_SHARE / 2;
 /// Longest wait of a training for a shard.
 const SAMPLE_LOCK_WAIT: Duration = Duration::from_millis(100);
 /// The contexts of one thread count for each this many shards. That is the default number of shards for a worker.
@@ -95,7 +89,7 @@ impl Keyspace {
     pub fn tick_compression(self: &Arc<Self>, now_ms: u64) {
         let compression = &self.compression;
         self.publish_dictionary_bytes();
-        if self.excess_bytes() < -(self.limit_bytes().cast_signed() / FREE_SHARE) {
+        if !self.ledger.budget().is_nearly_full() {
             compression.is_evicting.store(false, Ordering::Relaxed);
         }
         let mut state = compression.state.lock();
@@ -145,7 +139,8 @@ impl Keyspace {
     #[inline(never)]
     fn is_full_without_dictionary(&self, wanted_bytes: usize) -> bool {
         let compression = &self.compression;
-        if self.excess_bytes().saturating_add_unsigned(wanted_bytes as u64) <= 0 || compression.is_sweeping()
+        if self.ledger.budget().excess().saturating_add_unsigned(wanted_bytes as u64) <= 0
+            || compression.is_sweeping()
         {
             return false;
         }
@@ -167,10 +162,10 @@ impl Keyspace {
 
     /// Whether the mode allows a training with this amount of data.
     pub(super) fn may_train_with(&self, state: &SharedState, used_bytes: u64) -> bool {
-        let limit_bytes = self.limit_bytes();
-        // Writes of pinned keys fail just before these fill half of the limit, so they count a little more.
-        let pinned_bytes = self.pinned_bytes() + limit_bytes / SWEEP_EXCESS_SHARE.cast_unsigned();
-        let is_half_full = limit_bytes != 0 && used_bytes.max(pinned_bytes) >= limit_bytes / 2;
+        let budget = self.ledger.budget();
+        // Writes of pinned keys fail just before these fill their share, so they count a little more.
+        let pinned_bytes = self.pinned_bytes().cast_signed() + budget.slight();
+        let is_half_full = used_bytes.cast_signed().max(pinned_bytes) >= budget.share();
         match state.mode {
             Mode::No | Mode::Always => false,
             _ if state.is_tainted => true,
@@ -376,9 +371,8 @@ impl Keyspace {
     pub(crate) fn sweep_slice(&self, shard: &mut ShardGuard<'_>) -> bool {
         let number = shard.number();
         self.update_shard(number, shard);
-        let tolerated_bytes =
-            if self.evicts() { self.limit_bytes().cast_signed() / EXPANSION_EXCESS_SHARE } else { 0 };
-        let may_grow = self.excess_bytes() < tolerated_bytes;
+        let budget = self.ledger.budget();
+        let may_grow = budget.excess() < if self.evicts() { budget.overdraft() } else { 0 };
         let has_work = shard.dbs_mut().any(|db| Sweeper::new(db).slice(may_grow));
         let sweeping = &self.compression.sweeping;
         if !has_work && sweeping.contains(number) {
@@ -389,26 +383,21 @@ impl Keyspace {
         has_work || sweeping.contains(number)
     }
 
-    /// Sweeps in place of an eviction, for at most `slices`, until `excess_bytes` is no longer positive. That includes the
-    /// `wanted_bytes` of a write. Returns whether the write may go on without an eviction.
+    /// Sweeps in place of an eviction, for at most `slices`, until `excess_bytes` is no longer positive. Returns
+    /// whether the write may go on without an eviction.
     #[inline(never)]
     pub(crate) fn sweep_for<'a>(
         &'a self,
         own: usize,
         slices: usize,
-        wanted_bytes: i64,
         excess_bytes: &dyn Fn() -> i64,
         lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> bool {
         let mut busy = ShardSet::EMPTY;
-        // The memory that compression itself takes is tolerated as well. In a small cache, a new dictionary is larger than
-        // the part of the limit that a sweep may exceed, and the trainer's memory may have raised the reserve.
-        let taken_bytes = self.compression.bytes() + self.reserved_bytes();
-        let tolerated_bytes =
-            self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE + taken_bytes.cast_signed();
         for _ in 0..slices {
             // The sweep does not keep up with the writes, or an operator has lowered the limit.
-            if excess_bytes() - wanted_bytes > tolerated_bytes {
+            let budget = self.ledger.budget();
+            if budget.data - self.compression.bytes().cast_signed() > budget.data_max() + budget.slight() {
                 return false;
             }
             let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
@@ -421,7 +410,7 @@ impl Keyspace {
             };
             shard.exact = true;
             // A slab with some strings that do not shrink becomes free only if these move.
-            if self.is_fragmented() {
+            if self.ledger.is_fragmented() {
                 shard.defrag_if_sparse();
             }
             self.sweep_slice(&mut shard);
@@ -433,19 +422,23 @@ impl Keyspace {
         true
     }
 
+    /// Whether a training or its sweep is about to free memory without the loss of a key.
+    pub fn is_making_room_by_compression(&self) -> bool {
+        self.compression.spares_keys()
+    }
+
     /// Whether a read may make strings plain, which adds `bytes` of memory. That must never cause a write to be refused.
     pub fn has_room_to_expand(&self, bytes: usize) -> bool {
-        let limit_bytes = self.limit_bytes().cast_signed();
-        let tolerated_bytes =
-            if self.evicts_any_key() { limit_bytes / SWEEP_EXCESS_SHARE } else { -limit_bytes / FREE_SHARE };
-        self.excess_bytes().saturating_add_unsigned(bytes as u64) < tolerated_bytes
+        let budget = self.ledger.budget();
+        let tolerated_bytes = if self.evicts_any_key() { budget.slight() } else { -budget.last_part() };
+        budget.excess().saturating_add_unsigned(bytes as u64) < tolerated_bytes
     }
 
     fn publish_dictionary_bytes(&self) {
         let bytes = self.compression.meter.dictionary_bytes.load(Ordering::Relaxed);
         let before = self.compression.published_bytes.swap(bytes, Ordering::Relaxed);
         if bytes != before {
-            self.add_used_bytes(bytes.cast_signed() - before.cast_signed());
+            self.ledger.add_data(bytes.cast_signed() - before.cast_signed());
         }
     }
 

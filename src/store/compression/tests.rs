@@ -53,7 +53,7 @@ fn import(keyspace: &Keyspace, prefix: &str, count: u64, value: impl Fn(u64) -> 
         let value = value(number);
         let shard = keyspace.shard_map().key(name.as_bytes()).shard;
         keyspace.train_if_needed(value.len());
-        keyspace.evict_for_incoming(shard, value.len()).expect("there is room");
+        keyspace.reclaimer(shard).before_change(value.len()).expect("there is room");
         set(keyspace, name.as_bytes(), &value, ExpiryUpdate::Clear, START_MS);
     }
 }
@@ -185,11 +185,13 @@ fn a_new_rule_expands_its_keys_and_replaces_the_dictionary() {
 fn a_write_that_cannot_wait_evicts_nothing_during_a_training() {
     let keyspace = cache(Policy::AllkeysLru);
     let _turn = keyspace.compression.turn.lock();
-    for number in (0..20_000).take_while(|_| keyspace.excess_bytes() < LIMIT_BYTES.cast_signed() / 64) {
-        keyspace.evict_for(0, 0).expect("there is room");
+    for number in
+        (0..20_000).take_while(|_| keyspace.ledger.budget().excess() < LIMIT_BYTES.cast_signed() / 64)
+    {
+        keyspace.reclaimer(0).before_write(0).expect("there is room");
         set(&keyspace, format!("s:{number}").as_bytes(), &session(number), ExpiryUpdate::Clear, START_MS);
     }
-    assert!(keyspace.is_over_limit());
+    assert!(keyspace.ledger.budget().excess() > 0);
     assert_eq!(keyspace.removals().evicted, 0);
 }
 

@@ -20,6 +20,7 @@ use crate::curve::forecast::{Forecast, Obstacle, Prediction, ReadTotals, Setup};
 use crate::curve::simulation::{Read, Stored};
 use crate::curve::table::KeyId;
 use crate::db::{Db, Found};
+use crate::eviction::eras::is_short;
 use crate::eviction::policy::Policy;
 use larder_base::lock::Mutex;
 
@@ -47,6 +48,7 @@ impl SampledKey {
             bytes: db.entry_bytes(found) + QUEUE_BYTES,
             expires_at_ms,
             ttl_seconds: u16::try_from(ttl_seconds).unwrap_or(u16::MAX),
+            is_short: db.eviction.keeps_order() && is_short(&db.table, db.handle(found)),
             is_evictable: db.eviction.is_evictable(&db.table, &db.observers, db.handle(found)),
         }
     }

@@ -30,6 +30,8 @@ pub(super) struct Stored {
     /// The TTL that a fill of the key gives.
     pub ttl_seconds: u16,
     pub is_evictable: bool,
+    /// It is a short key under an LRU policy, which skips the small queue.
+    pub is_short: bool,
 }
 
 /// The circumstances of a read.
@@ -146,7 +148,9 @@ impl Simulation {
         if id.hash >= self.hash_bound {
             return;
         }
-        let queue = if stored.is_evictable {
+        let queue = if stored.is_evictable && stored.is_short {
+            Queue::Main
+        } else if stored.is_evictable {
             self.decisions.admit(id.hash, self.table.queued_keys())
         } else {
             Queue::Pinned

@@ -217,10 +217,31 @@ impl Db {
         in_index + self.table.arena.touched_bytes().saturating_sub(self.table.arena.live_bytes())
     }
 
+    /// Bytes of the entries that this node may evict, if its policy evicts at all.
+    pub fn evictable_bytes(&self) -> usize {
+        self.eviction.queues.queued_bytes().iter().sum()
+    }
+
+    /// Whether only another node may evict the keys of a slot.
+    #[inline]
+    pub fn is_replica_slot(&self, slot: LocalSlot) -> bool {
+        self.observers.is_replica_slot(slot)
+    }
+
+    /// Number of entries of a slot, hidden or not.
+    #[inline]
+    pub fn stored_slot_entries(&self, slot: LocalSlot) -> usize {
+        self.table.index.slot_len(slot)
+    }
+
+    /// Memory of the mean entry in bytes, with its share of the indexes.
+    pub fn mean_entry_bytes(&self) -> usize {
+        (self.used_bytes() - self.reusable_bytes()) / self.table.index.entries().max(1)
+    }
+
     /// Memory of a slot in bytes, estimated from the mean entry.
     pub fn slot_bytes(&self, slot: LocalSlot) -> usize {
-        (self.used_bytes() - self.reusable_bytes()) / self.table.index.entries().max(1)
-            * self.table.index.slot_len(slot)
+        self.mean_entry_bytes() * self.stored_slot_entries(slot)
     }
 
     /// As [`Db::slot_bytes`], if no value were compressed. Copies and checksums have so much to read.

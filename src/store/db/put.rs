@@ -9,6 +9,7 @@ use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
 use super::{Db, ExpiryUpdate, Found, NewString};
 use crate::attributes::AttributesBuf;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
+use crate::eviction::eras::is_short;
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::flash::stub::{ColdValue, STUB_BYTES};
 use crate::key::Key;
@@ -197,7 +198,7 @@ impl Db {
         }
         entry::write(cell, &content, origin_ms);
         if let Some(clock) = write.access_clock() {
-            entry::touch(cell, clock);
+            entry::touch(cell, clock, self.eviction.eras.now());
         }
         if old_ms != expires_at_ms {
             self.reschedule_expiry(handle, old_ms, handle, expires_at_ms);
@@ -440,6 +441,7 @@ impl Db {
         let handle = self.table.arena.allocate(length)?;
         let cell = self.table.arena.cell_mut(handle);
         entry::reset(cell, write.access_clock().unwrap_or(0));
+        entry::set_era(cell, self.eviction.eras.now());
         entry::write(cell, content, self.table.expiry_origin_ms);
         self.table.link(key.hashed, handle)?;
         let expires_at_ms = content.metadata.expires_at_ms;
@@ -501,7 +503,7 @@ impl Db {
         let cell = self.table.arena.cell_mut(new);
         entry::write(cell, content, origin_ms);
         if let Some(clock) = write.access_clock() {
-            entry::touch(cell, clock);
+            entry::touch(cell, clock, self.eviction.eras.now());
         }
         let Metadata { expires_at_ms, attributes, .. } = content.metadata;
         if !attributes.is_empty() {
@@ -549,6 +551,14 @@ impl Db {
         }
         // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
         self.has_changed |= self.expiry.bytes() != index_bytes;
+    }
+
+    /// Records that a key has arrived in no particular order. A long one may be older than any short one, and so counts as that.
+    pub(crate) fn forget_order(&mut self, key: &Key<'_>) {
+        if let Some(handle) = self.table.peek(key).filter(|&handle| !is_short(&self.table, handle)) {
+            entry::set_era(self.table.arena.cell_mut(handle), self.eviction.eras.oldest_whole());
+            self.eviction.include_in_scan(&self.table, handle);
+        }
     }
 
     /// Restores the queue, frequency and last access that an entry had elsewhere.

@@ -64,8 +64,13 @@ impl Db {
 
     /// Finds the key's entry if it is fresh, and if [`Db::touch`] would change nothing.
     pub fn peek_touched(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
-        let is_touched =
-            |found: &Found| entry::is_touched(self.table.arena.cell(found.handle), access_clock(now_ms));
+        let is_touched = |found: &Found| {
+            entry::is_touched(
+                self.table.arena.cell(found.handle),
+                access_clock(now_ms),
+                self.eviction.eras.now(),
+            )
+        };
         self.peek(key).filter(|found| self.is_fresh(*found, now_ms) && is_touched(found))
     }
 
@@ -74,7 +79,7 @@ impl Db {
         let handle = self.handle(found);
         let cell = self.table.arena.cell_mut(handle);
         let is_first = is_unread(cell);
-        entry::touch(cell, access_clock(now_ms));
+        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
         if is_first && self.observers.is_active() {
             self.log_first_access(handle);
         }
@@ -103,7 +108,7 @@ impl Db {
             return None;
         }
         let is_first = self.observers.is_active() && is_unread(cell);
-        let is_hot = !entry::touch(cell, access_clock(now_ms));
+        let is_hot = !entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
         let result = with(ReadEntry {
             found,
             is_hot,

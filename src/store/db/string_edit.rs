@@ -196,7 +196,7 @@ impl Db {
         entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
         entry::set_raw(cell);
         entry::clear_cost(cell);
-        entry::touch(cell, access_clock(now_ms));
+        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
         let after = self.table.footprint(self.handle(found));
         self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
         let changed = changed.unwrap_or_default();
@@ -214,7 +214,7 @@ impl Db {
         }
         entry::payload_mut(cell).copy_from_slice(value);
         entry::clear_cost(cell);
-        entry::touch(cell, access_clock(now_ms));
+        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
         self.notify_edit(key, found, Edit::Whole);
         true
     }
@@ -272,7 +272,7 @@ impl Db {
             EntryKind::Packed | EntryKind::Compressed => return None,
         };
         let cell = self.table.arena.cell_mut(self.handle(found));
-        entry::touch(cell, access_clock(now_ms));
+        entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());
         if changes > 0 {
             entry::set_raw(cell);
             entry::clear_cost(cell);

@@ -8,11 +8,13 @@
 //! s3fifo     the policies LRU and LFU      ghost   fingerprints of evicted keys
 //! decisions  its choices, without queues   pinned  keys with the rule EVICT no
 //! state      the evictable entries         victims chooses and removes them
+//! eras       the promise of LRU for short keys
 //! ```
 //!
 //! `keyspace/rounds.rs` chooses the shard to evict from.
 
 pub(super) mod decisions;
+pub(crate) mod eras;
 pub(super) mod fifo;
 pub(crate) mod ghost;
 pub mod pinned;

@@ -14,16 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::state::PinnedTotal;
-use crate::compression::control::SWEEP_EXCESS_SHARE;
-use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, slices_for};
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, UNPUBLISHED_BYTES_MAX};
+use crate::memory::reclaimer::slices_for;
 use crate::shard::Shard;
 use larder_base::rules::lookup::RuleSet;
-
-/// The share of `maxmemory` for pinned keys. With half, a node that has used it up still has room for the copies of
-/// another such node.
-pub const PINNED_PERCENT_MAX: u64 = 50;
-/// Largest difference between a shard's pinned bytes and its share of the total.
-const UNPUBLISHED_BYTES_MAX: i64 = 1024;
 
 impl Keyspace {
     /// Replaces the rules of every database. Calls must not overlap, and the caller holds no lock.
@@ -60,14 +54,22 @@ impl Keyspace {
         self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64, 0)
     }
 
-    pub(crate) fn exceeds_share(&self, added_bytes: u64, slack_bytes: u64) -> bool {
+    /// Whether pinned keys may grow by `bytes`. `earlier_bytes` is the growth of the transaction or script, if any, so far.
+    #[inline]
+    pub fn has_pinned_room(&self, bytes: usize, earlier_bytes: Option<usize>) -> bool {
+        if !self.exceeds_pinned_share(bytes) {
+            return true;
+        }
+        // A single command can fail without harm. Only a transaction or script gets some slack, so that it can end.
+        let budget = self.ledger.budget();
+        earlier_bytes.is_some_and(|earlier_bytes| earlier_bytes + bytes <= budget.slight() as usize)
+            && !self.exceeds_share(bytes as u64, budget.last_part())
+    }
+
+    fn exceeds_share(&self, added_bytes: u64, slack_bytes: i64) -> bool {
         // The end of a sweep frees memory, so the work is checked before the bytes.
-        let tolerated_bytes = if self.compression.has_work() {
-            self.limit_bytes().cast_signed() / SWEEP_EXCESS_SHARE
-        } else {
-            0
-        };
-        self.pinned_excess_bytes(added_bytes) > tolerated_bytes.max(slack_bytes.cast_signed())
+        let tolerated_bytes = if self.compression.has_work() { self.ledger.budget().slight() } else { 0 };
+        self.pinned_excess_bytes(added_bytes) > tolerated_bytes.max(slack_bytes)
     }
 
     /// Runs a part of the sweep, if there is one, for a write that [fills the share](Self::fills_pinned_share). The caller
@@ -75,15 +77,15 @@ impl Keyspace {
     pub fn sweep_for_pinned(&self, added_bytes: usize) {
         let excess_bytes = || self.pinned_excess_bytes(added_bytes as u64);
         let lock = |shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT);
-        self.sweep_for(0, slices_for(added_bytes), added_bytes as i64, &excess_bytes, &lock);
+        self.sweep_for(0, slices_for(added_bytes), &excess_bytes, &lock);
     }
 
     /// The bytes of pinned keys above their share, with `added_bytes` more; 0 if they fit or have no share.
     fn pinned_excess_bytes(&self, added_bytes: u64) -> i64 {
-        if self.limit_bytes() == 0 || !self.evicts() {
+        if !self.evicts() {
             return 0;
         }
-        let share_bytes = self.limit_bytes() / 100 * PINNED_PERCENT_MAX;
+        let share_bytes = self.ledger.budget().share().cast_unsigned();
         let excess_bytes = self.pinned_bytes().saturating_add(added_bytes).saturating_sub(share_bytes);
         i64::try_from(excess_bytes).unwrap_or(i64::MAX)
     }
@@ -176,7 +178,7 @@ mod tests {
             write(&keyspace, "old:", b"value");
             let rules = set_rules(&keyspace, "\"\" EVICT no\ncache:");
             write(&keyspace, "new:", b"value");
-            write(&keyspace, "cache:", b"value");
+            write(&keyspace, "cache:", &[b'v'; 100]);
             write(&keyspace, "new:", &[b'v'; 1000]);
             assert_eq!(evict_all(&keyspace, 0), 2 * KEYS, "{policy:?}");
             assert_eq!(rules.all()[1].stats.unread_evictions.get(), KEYS as u64, "{policy:?}");

@@ -37,6 +37,12 @@ impl Policy {
         !matches!(self, Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl)
     }
 
+    /// Whether short keys [outlive older ones](super::eras).
+    #[inline]
+    pub(crate) fn is_lru(self) -> bool {
+        matches!(self, Self::AllkeysLru | Self::VolatileLru)
+    }
+
     /// Whether the small queue's share is fixed.
     pub fn is_lfu(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)

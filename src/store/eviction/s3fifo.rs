@@ -12,9 +12,11 @@
 //! simulation behind these figures. `keyspace/rounds.rs` keeps the queues of all shards in step.
 
 use super::decisions::{Candidate, Decisions, MAIN, SMALL};
+use super::eras::{Eras, Rank, is_short};
 use super::fifo::Fifo;
 use crate::entry::{self, Queue};
 use crate::memory::arena::{Arena, Handle};
+use crate::table::EntryTable;
 
 /// Entries that one slice of eviction examines at most, for all its victims together.
 pub(crate) const CANDIDATES_MAX: usize = 1024;
@@ -39,6 +41,8 @@ pub struct EvictionSlice {
     pub(crate) deadline_ms: u64,
     /// Whether an exhausted slice rather evicts nothing than an entry that was accessed.
     pub(crate) spares_accessed: bool,
+    /// The rank that the slice clears, in place of the choice of the queues.
+    pub(crate) cleared_rank: Option<Rank>,
     /// The bound that has ended the slice.
     pub(crate) stop: Option<Stop>,
 }
@@ -50,6 +54,8 @@ pub(crate) enum Stop {
     Quota(usize),
     /// The next victim expires at this Unix time, after the deadline.
     Deadline(u64),
+    /// The next victims are those of the lowest [rank](super::eras), in any shard.
+    Clearing,
 }
 
 impl Default for EvictionSlice {
@@ -62,6 +68,7 @@ impl Default for EvictionSlice {
             quota_bytes: [i64::MAX; 2],
             deadline_ms: u64::MAX,
             spares_accessed: false,
+            cleared_rank: None,
             stop: None,
         }
     }
@@ -76,6 +83,12 @@ impl EvictionSlice {
     /// Ends the slice after its next victim.
     pub(crate) fn exhaust(&mut self) {
         self.examined = CANDIDATES_MAX;
+    }
+
+    /// Ends the slice, so that its caller tries again with the next step of clearing.
+    pub(crate) fn stop_for_clearing(&mut self) {
+        self.exhaust();
+        self.stop = Some(Stop::Clearing);
     }
 
     /// Counts an entry that is kept; false if the slice may examine no more.
@@ -195,11 +208,13 @@ impl S3Fifo {
     ///
     /// Returns `None` once the slice is exhausted or has spent its quota. An exhausted slice that has evicted nothing
     /// takes the next entry whatever its frequency, unless it spares such entries.
+    ///
+    /// With `eras`, a short entry is a victim only at the lowest rank. If another one is due, the slice ends, and clearing begins.
     pub(crate) fn next_victim(
         &mut self,
-        arena: &mut Arena,
+        table: &mut EntryTable,
+        eras: Option<&Eras>,
         slice: &mut EvictionSlice,
-        footprint: impl Fn(&Arena, Handle) -> usize,
     ) -> Option<Handle> {
         let mean = (self.small.bytes + self.main.bytes) / self.entries().max(1);
         loop {
@@ -218,11 +233,27 @@ impl S3Fifo {
                 slice.stop = Some(Stop::Quota(index));
                 return None;
             }
-            let handle = queue.fifo.oldest(arena)?;
-            let bytes = footprint(arena, handle);
+            let handle = queue.fifo.oldest(&table.arena)?;
+            let bytes = table.footprint(handle);
             // A kept entry counts, too. So a shard of hot keys spends its quota without losing any.
             slice.quota_bytes[index] -= bytes as i64;
-            let frequency = entry::frequency(arena.cell(handle));
+            let cell = table.arena.cell(handle);
+            let frequency = entry::frequency(cell);
+            if let Some(eras) = eras.filter(|_| is_short(table, handle)) {
+                let rank = eras.first_rank(entry::era(cell)) + 1;
+                if rank <= eras.lowest() {
+                    return Some(handle);
+                }
+                self.keep(&mut table.arena, handle, bytes, 0);
+                let is_due = frequency == 0 && !from_small;
+                if is_due || !slice.count_examined() {
+                    // A slice that has found only accessed entries takes the oldest ones instead.
+                    eras.clear_below(if is_due { rank } else { eras.lowest() + 1 });
+                    slice.stop_for_clearing();
+                    return None;
+                }
+                continue;
+            }
             let candidate = Candidate { is_in_small: from_small, frequency, bytes };
             let kept = self.decisions.kept_frequency(candidate, mean);
             let Some(kept) = kept else { return Some(handle) };
@@ -230,10 +261,15 @@ impl S3Fifo {
             if !slice.count_examined() {
                 return Some(handle);
             }
-            self.remove(arena, handle, bytes);
-            entry::set_frequency(arena.cell_mut(handle), kept);
-            self.push(arena, Queue::Main, handle, bytes);
+            self.keep(&mut table.arena, handle, bytes, kept);
         }
+    }
+
+    /// Moves a candidate to the end of the main queue.
+    fn keep(&mut self, arena: &mut Arena, handle: Handle, bytes: usize, frequency: u8) {
+        self.remove(arena, handle, bytes);
+        entry::set_frequency(arena.cell_mut(handle), frequency);
+        self.push(arena, Queue::Main, handle, bytes);
     }
 
     /// Adds an evicted key to the ghosts of its former queue.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
+use super::eras::{Eras, RankScan, is_short};
 use super::policy::Policy;
 use super::s3fifo::S3Fifo;
 use crate::entry::{self, Queue};
@@ -12,6 +13,9 @@ use crate::memory::arena::Handle;
 use crate::observe::registry::ObserverRegistry;
 use crate::table::EntryTable;
 use larder_base::rules::lookup::RuleTable;
+
+/// A database reports the bytes of its new keys to the eras in steps of this size.
+const FILL_STEP_BYTES: usize = 16 * 1024;
 
 /// The pinned keys of all shards.
 #[derive(Debug, Default)]
@@ -26,6 +30,10 @@ pub(crate) struct PinnedTotal {
 pub(crate) struct EvictionState {
     pub(crate) queues: S3Fifo,
     pub(super) policy: Policy,
+    pub(crate) eras: Arc<Eras>,
+    pub(crate) scan: RankScan,
+    /// Bytes of new keys that the eras have not counted yet.
+    filled_bytes: usize,
     /// The prefix rules of this database, and whether one of them has `EVICT no`.
     rules: Option<Arc<RuleTable>>,
     pub(super) pins_any: bool,
@@ -38,6 +46,9 @@ impl EvictionState {
         Self {
             queues: S3Fifo::new(policy.is_lfu()),
             policy,
+            eras: Arc::default(),
+            scan: RankScan::default(),
+            filled_bytes: 0,
             rules: None,
             pins_any: false,
             queue_rebuild_slab: None,
@@ -111,6 +122,27 @@ impl EvictionState {
             && !self.is_pinned(table, handle)
     }
 
+    /// Whether short keys outlive older ones.
+    #[inline]
+    pub(crate) fn keeps_order(&self) -> bool {
+        self.policy.is_lru() && self.eras.has_shards()
+    }
+
+    /// Tells the scan of an entry that has moved or has become older.
+    #[inline(never)]
+    pub(crate) fn include_in_scan(&mut self, table: &EntryTable, handle: Handle) {
+        self.scan.include(self.eras.rank(table, handle));
+    }
+
+    /// Moves an entry that could not be evicted out of the eras that are being cleared. Such entries keep their order.
+    pub(super) fn carry_over(&mut self, table: &mut EntryTable, handle: Handle) {
+        let cell = table.arena.cell_mut(handle);
+        if self.eras.first_rank(entry::era(cell)) <= self.eras.lowest() {
+            entry::set_era(cell, self.eras.oldest_whole());
+        }
+        self.include_in_scan(table, handle);
+    }
+
     /// Adds a new entry with this expiration to its queue, if it belongs in one.
     #[inline]
     pub(crate) fn admit(
@@ -121,14 +153,23 @@ impl EvictionState {
         handle: Handle,
         expires_at_ms: Option<u64>,
     ) {
+        let bytes = table.footprint(handle);
+        let keeps_order = self.keeps_order();
+        self.filled_bytes += bytes;
+        if self.filled_bytes >= FILL_STEP_BYTES && keeps_order {
+            self.eras.fill(std::mem::take(&mut self.filled_bytes));
+        }
         if self.is_pinned(table, handle) {
-            let bytes = table.footprint(handle);
             self.queues.push(&mut table.arena, Queue::Pinned, handle, bytes);
         } else if (!self.policy.is_volatile() || expires_at_ms.is_some())
             && !observers.is_replica_slot(hashed.slot)
         {
-            let bytes = table.footprint(handle);
-            self.queues.admit(&mut table.arena, handle, hashed.hash, bytes);
+            // In the small queue a short key would be due at once, and take all older keys with it.
+            if keeps_order && is_short(table, handle) {
+                self.queues.push(&mut table.arena, Queue::Main, handle, bytes);
+            } else {
+                self.queues.admit(&mut table.arena, handle, hashed.hash, bytes);
+            }
         }
     }
 
@@ -147,6 +188,9 @@ impl EvictionState {
         if is_stub(table.arena.cell(handle)) && self.protects(table, handle) {
             table.stubs.has_protected = true;
         }
+        if self.scan.is_running() {
+            self.include_in_scan(table, handle);
+        }
         let wanted = match queue {
             // This comes first, because pinned entries count towards their share also in a replica slot.
             _ if self.is_pinned(table, handle) => Queue::Pinned,
@@ -157,6 +201,7 @@ impl EvictionState {
         if wanted == queue {
             return false;
         }
+        self.carry_over(table, handle);
         // With a frequency, a later rebuild puts the entry back into the main queue.
         let cell = table.arena.cell_mut(handle);
         entry::set_frequency(cell, entry::frequency(cell).max(u8::from(queue == Queue::Main)));

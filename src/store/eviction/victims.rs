@@ -4,11 +4,11 @@ use smallvec::SmallVec;
 
 use crate::db::Db;
 use crate::entry::{self, Queue};
+use crate::eviction::eras::{Rank, is_short};
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::memory::arena::Handle;
 use crate::observe::change::Cause;
-use crate::table::footprint;
 use larder_base::rng::Rng;
 
 /// Victims in a batch, about as many as the cache lines that a core can load at once.
@@ -60,6 +60,7 @@ impl<'a> Evictor<'a> {
             // The slot is being handed over, and a removal now would make its copies differ.
             if self.db.observers.is_paused(hashed.slot) {
                 self.db.eviction.queues.push(&mut self.db.table.arena, queue, handle, bytes);
+                self.db.eviction.include_in_scan(&self.db.table, handle);
                 continue;
             }
             if self.db.table.stubs.tier.is_some() && self.db.spill(handle, queue) {
@@ -67,9 +68,13 @@ impl<'a> Evictor<'a> {
                 continue;
             }
             self.db.eviction.count_if_unread(&self.db.table, handle, queue);
+            // A ghost says that a queue was too short, which a random or a TTL victim does not show. A short key needs none.
+            let has_ghost = self.db.eviction.policy.uses_queues()
+                && !(queue == Queue::Main
+                    && self.db.eviction.keeps_order()
+                    && is_short(&self.db.table, handle));
             self.db.remove_entry(hashed, handle, Cause::Eviction);
-            // A ghost says that a queue was too short, which a random or a TTL victim does not show.
-            if self.db.eviction.policy.uses_queues() {
+            if has_ghost {
                 self.db.eviction.queues.remember_evicted(queue, hashed.hash);
             }
             self.db.removals.evicted += 1;
@@ -132,7 +137,9 @@ impl<'a> Evictor<'a> {
     /// at random, and take the oldest such entry if they draw none.
     fn own_victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
         // Outside a rebuild the queues have all evictable entries, so no draw could find one.
-        if self.db.eviction.queues.entries() == 0 && self.db.eviction.queue_rebuild_slab.is_none() {
+        let has_none =
+            self.db.eviction.queues.entries() == 0 && self.db.eviction.queue_rebuild_slab.is_none();
+        if has_none && slice.cleared_rank.is_none() {
             return None;
         }
         let victim = match self.db.eviction.policy {
@@ -203,12 +210,13 @@ impl<'a> Evictor<'a> {
     /// queues here.
     fn queued_victim(&mut self, slice: &mut EvictionSlice) -> Option<Handle> {
         self.db.has_changed = true;
+        if let Some(rank) = slice.cleared_rank {
+            return self.victim_of_rank(rank, slice);
+        }
         loop {
-            let objects = &self.db.table.objects;
-            let footprint = |arena: &_, handle| footprint(arena, objects, handle);
-            let Some(handle) =
-                self.db.eviction.queues.next_victim(&mut self.db.table.arena, slice, footprint)
-            else {
+            let Db { table, eviction, .. } = &mut *self.db;
+            let eras = eviction.keeps_order().then_some(&*eviction.eras);
+            let Some(handle) = eviction.queues.next_victim(table, eras, slice) else {
                 if self.refill_queues(slice) {
                     continue;
                 }
@@ -226,6 +234,27 @@ impl<'a> Evictor<'a> {
                 return None;
             }
         }
+    }
+
+    /// The next evictable entry with at most this rank; `None` if there is none, or the slice is exhausted.
+    fn victim_of_rank(&mut self, rank: Rank, slice: &mut EvictionSlice) -> Option<Handle> {
+        let Db { table, observers, eviction, .. } = &mut *self.db;
+        while eviction.scan.lowest <= rank && !slice.is_exhausted() {
+            let Some(handle) = eviction.scan.step(table, &eviction.eras, rank, &mut slice.examined) else {
+                if eviction.scan.is_running() {
+                    continue;
+                }
+                // Another scan would meet the victims of this batch again.
+                break;
+            };
+            // A short entry that a rebuild has not queued yet may be younger than long ones that were carried over.
+            let is_waiting = entry::queue(table.arena.cell(handle)) == Queue::None && is_short(table, handle);
+            if eviction.is_evictable(table, observers, handle) && !is_waiting {
+                return Some(handle);
+            }
+            eviction.carry_over(table, handle);
+        }
+        None
     }
 
     /// Continues a queue rebuild if it has left the queues empty. Returns whether they have entries now. If work
@@ -299,7 +328,7 @@ mod tests {
             let expiry =
                 if number == ENTRIES { ExpiryUpdate::At(NOW_MS + 1000) } else { ExpiryUpdate::Clear };
             let mut shard = keyspace.lock(0);
-            let new = NewString { bytes: b"value", raw: false };
+            let new = NewString { bytes: &[b'v'; 100], raw: false };
             shard.db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
             let found = shard.db(0).find(&key, NOW_MS).expect("it was stored");
             for _ in 0..FREQUENCY_MAX {

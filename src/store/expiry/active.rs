@@ -124,6 +124,7 @@ impl<'a> ActiveExpiry<'a> {
         let Some(found) = self.db.peek(&key) else { return 0 };
         let cell = self.db.table.arena.cell(handle);
         let clock = entry::access_clock(cell);
+        let era = entry::era(cell);
         let frequency = entry::frequency(cell);
         let edited = self.db.edit_value::<Hash, _>(&key, Some(found), now_ms, |hash| {
             let removed = hash.expire_fields(now_ms, max);
@@ -133,8 +134,9 @@ impl<'a> ActiveExpiry<'a> {
         // Expiry is no access, so the previous access statistics are restored.
         if let Some(found) = self.db.peek(&key) {
             let cell = self.db.table.arena.cell_mut(found.handle);
-            entry::touch(cell, clock);
+            entry::touch(cell, clock, era);
             entry::set_frequency(cell, frequency);
+            self.db.eviction.include_in_scan(&self.db.table, found.handle);
         }
         // In a hidden slot, the slot's owner counts and publishes them.
         if !self.db.observers.is_hidden(key.hashed.slot) {

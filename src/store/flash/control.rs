@@ -7,16 +7,12 @@ use tracing::error;
 
 use super::scan::StubScanner;
 use super::tier::{ShardReport, Tier, TierStats};
+use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
-use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
 use larder_base::lock::MutexGuard;
 use larder_flash::{Fault, Flash, OpenError, Options};
 
-/// Stubs may take this part of the limit. Beyond it the oldest go, so that values in use still have memory.
-const STUB_SHARE: u64 = 2;
-/// Promotions go on until the memory exceeds the limit by this part of it. Eviction makes room for them.
-const PROMOTION_EXCESS_SHARE: i64 = 64;
 /// One eviction in the background frees at most this part of the write buffers' size.
 const STEP_SHARE: u64 = 4;
 /// The values that are read ahead of one request take at most this part of the limit, within the next two bounds.
@@ -34,7 +30,7 @@ impl Keyspace {
         let now_ms = options.clock.wall_ms();
         let flash = Flash::open(options)?;
         let tier = self.flash.get_or_init(|| Arc::new(Tier::new(flash, spills_all, self.shards(), now_ms)));
-        self.add_used_bytes(tier.flash.memory_bytes().cast_signed());
+        self.ledger.add_data(tier.flash.memory_bytes().cast_signed());
         for number in 0..self.shards() {
             let shard: &mut Shard = &mut self.lock(number);
             shard.flash = Some(Arc::clone(tier));
@@ -121,22 +117,16 @@ impl Keyspace {
 
     /// Whether values that may not be evicted can return from the disk to memory.
     pub fn has_room_to_promote(&self) -> bool {
-        self.excess_bytes() < self.limit_bytes().cast_signed() / PROMOTION_EXCESS_SHARE
-            && !self.exceeds_pinned_share(0)
+        let budget = self.ledger.budget();
+        budget.excess() < budget.slight() && !self.exceeds_pinned_share(0)
     }
 
-    /// The eviction of a shard's maintenance, at the pace of the disk, so that a large excess does not overflow the write
-    /// buffers. Returns whether work remains; `None` without a tier. The caller must hold no lock.
-    pub(crate) fn evict_to_flash(&self, shard: usize) -> Option<bool> {
-        let flash = &self.flash.get()?.flash;
-        let step_bytes = flash.memory_bytes() / STEP_SHARE;
-        if flash.lacks_buffers(step_bytes as usize) {
-            return Some(true);
-        }
-        let tolerated_bytes =
-            self.excess_bytes().saturating_sub_unsigned(step_bytes).max(self.tolerated_incoming_bytes());
-        let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
-        Some(self.evict_to(tolerated_bytes, shard, 0, lock).is_ok())
+    /// The most that maintenance may evict in its next step. It keeps to the pace of the disk, so that a large excess does not
+    /// overflow the write buffers.
+    pub(crate) fn spillable_bytes(&self) -> i64 {
+        let Some(tier) = self.flash.get() else { return i64::MAX };
+        let step_bytes = tier.flash.memory_bytes() / STEP_SHARE;
+        if tier.flash.lacks_buffers(step_bytes as usize) { 0 } else { step_bytes.cast_signed() }
     }
 
     /// The part of a shard's maintenance: runs a slice of the scan if `may_remove`, publishes the shard's stubs, and raises
@@ -145,7 +135,6 @@ impl Keyspace {
         let Some(tier) = self.flash.get() else { return false };
         tier.now_ms.store(now_ms, Ordering::Relaxed);
         let floor = tier.flash.floor();
-        let limit_bytes = self.limit_bytes();
         let has_room = self.has_room_to_promote();
         let mut has_work = false;
         let mut report = ShardReport { floor, ..ShardReport::default() };
@@ -155,11 +144,13 @@ impl Keyspace {
             report.floor = report.floor.min(db.table.stubs.scanned_floor);
         }
         tier.reports.lock()[shard.number()] = report;
-        if has_work || !may_remove || limit_bytes == 0 || !self.evicts() {
+        if has_work || !may_remove || !self.evicts() {
             return has_work;
         }
         let all = tier.summary();
-        let is_crowded = all.stubs.memory_bytes > limit_bytes / STUB_SHARE && floor < tier.flash.head();
+        // Beyond their share the oldest stubs go, so that values in use still have memory.
+        let share_bytes = self.ledger.budget().share().cast_unsigned();
+        let is_crowded = all.stubs.memory_bytes > share_bytes && floor < tier.flash.head();
         // The totals show the effect of the last step only when all shards have followed it.
         if is_crowded && all.floor >= tier.flash.floor() {
             tier.flash.raise_floor();

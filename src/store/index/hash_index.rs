@@ -299,11 +299,6 @@ impl Index {
         }
     }
 
-    /// Number of slots with entries.
-    pub(crate) fn occupied_slots(&self) -> usize {
-        self.occupied.iter().map(|bits| bits.count_ones() as usize).sum()
-    }
-
     /// The first slot from `slot` on with entries.
     pub(crate) fn next_occupied(&self, slot: LocalSlot) -> Option<LocalSlot> {
         let mut word = slot.index() / 64;

@@ -1,12 +1,11 @@
-//! The keyspace: all shards with their locks, and the memory limit over them.
+//! The keyspace: all shards with their locks, and their maintenance.
 //!
 //! A thread that waits for several shard locks takes them in ascending order. Eviction for a write runs before the
 //! write takes its lock, so it can evict from another shard without holding two locks.
 //!
 //! Memory: a shard publishes its usage when its lock is released. It corrects the total over all shards only once
-//! it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom share a cache line. A write compares
-//! the total with the limit by two atomic loads. Free arena cells count as available up to a 64th of the limit, or
-//! up to a minimum for each shard. Beyond that they count as used until their slabs are emptied. Database 0 has
+//! it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom share a cache line. The totals are
+//! in the [`Ledger`]. Database 0 has
 //! its tables from the start, and an emptied database keeps them. A limit set relative to an empty keyspace is
 //! therefore entirely available to entries.
 //!
@@ -23,20 +22,22 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use self::guard::{ShardGuard, SharedGuard};
-use self::rounds::{Rounds, VictimSearch};
+use self::rounds::Rounds;
 use super::db::Db;
 use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use super::shard_set::{AtomicShardSet, ShardSet};
 use crate::compression::shared::Compression;
-use crate::curve::Curve;
+use crate::curve::forecast::ReadTotals;
+use crate::curve::{Curve, RealCache};
+use crate::eviction::eras::Eras;
 use crate::eviction::policy::Policy;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
 use crate::flash::tier::Tier;
+use crate::memory::ledger::Ledger;
 use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
-use crate::memory::role_state::Roles;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::invalidation::PendingModifiedKeys;
 use crate::value::Value;
@@ -46,26 +47,12 @@ use larder_base::slot::Slot;
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
 pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
-/// Eviction slices that every write may run, and the bytes of a write that allow one more.
-const SLICES_MIN: usize = 8;
-const SLICE_BYTES: usize = 256;
-/// An eviction frees this much more than its write needs, but at most this part of the limit. The next writes then need
-/// none, and the victims wait for memory together.
-const HEADROOM_BYTES_MAX: i64 = 4096;
-const HEADROOM_SHARE: i64 = 8192;
 /// Expired hash fields that one slice removes.
 const FIELDS_PER_SLICE: usize = 128;
 /// Queued databases and objects that await their background drop.
 const DROP_QUEUE_MAX: usize = 1024;
-/// Free cells count as available up to the limit divided by this, which also bounds resident memory beyond the
-/// limit.
-const REUSABLE_SHARE: i64 = 64;
-/// The last part of the limit, in which writers soon need the memory of sparse slabs.
-const PRESSURE_SHARE: i64 = 16;
-/// The multiplier of Fibonacci hashing.
-const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Largest difference between a shard's usage and its share of the totals.
-const UNPUBLISHED_BYTES_MAX: i64 = 1024;
+pub(crate) const UNPUBLISHED_BYTES_MAX: i64 = 1024;
 
 /// A shard with its lock. All that a command writes here lies in the cache line of the lock.
 #[derive(Debug)]
@@ -78,14 +65,6 @@ pub(super) struct SharedShard {
     used_unpublished: AtomicI64,
     reusable_unpublished: AtomicI64,
     pub(super) shard: RwLock<Shard>,
-}
-
-/// Memory usage over all shards, in bytes. Writers change it, so it has its cache line for itself.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct Totals {
-    used: AtomicI64,
-    reusable: AtomicI64,
 }
 
 /// A value for the background thread to drop.
@@ -106,17 +85,13 @@ pub enum Backlog {
     MemoryPressure,
 }
 
-/// All shards, and the memory limit over them; see the module.
+/// All shards; see the module.
 #[derive(Debug)]
 pub struct Keyspace {
     /// The map of each database.
     shard_maps: [ShardMap; DATABASES_MAX],
     pub(super) shards: Box<[SharedShard]>,
-    totals: Totals,
-    /// `maxmemory` in bytes; 0 means no limit.
-    pub(super) limit: AtomicU64,
-    /// The limit minus reserved memory.
-    pub(super) effective_limit: AtomicU64,
+    pub ledger: Ledger,
     /// Highest memory usage at any maintenance tick.
     peak: AtomicU64,
     pub(super) policy: Mutex<Policy>,
@@ -124,7 +99,10 @@ pub struct Keyspace {
     /// Whether the policy also evicts keys without a TTL.
     evicts_any_key: AtomicBool,
     pub(super) rounds: Rounds,
-    pub(super) roles: Roles,
+    /// The eras of each shard. The hash shards share theirs.
+    eras: Box<[Arc<Eras>]>,
+    /// See [`Keyspace::set_expiry_delay_ms`].
+    expiry_delay_ms: AtomicU64,
     pub(super) pinned: PinnedTotal,
     pub(super) compression: Compression,
     pub(super) flash: OnceLock<Arc<Tier>>,
@@ -165,14 +143,17 @@ impl Keyspace {
     pub fn new(shard_map: ShardMap, policy: Policy, limit_bytes: u64, seed: u64, now_ms: u64) -> Self {
         assert!(shard_map.shards() <= SHARDS_MAX);
         let copy_losses = Arc::default();
+        let eras = Eras::of_shards(&shard_map);
         let shards = (0..shard_map.shards())
             .map(|number| SharedShard {
                 shard: RwLock::new(Shard::new(
+                    number,
                     shard_map.of_shard(number),
                     policy,
                     seed ^ number as u64,
                     now_ms,
                     Arc::clone(&copy_losses),
+                    Arc::clone(&eras[number]),
                 )),
                 used: AtomicI64::new(0),
                 reusable: AtomicI64::new(0),
@@ -185,14 +166,13 @@ impl Keyspace {
             rounds: Rounds::new(shard_map.shards()),
             shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
             shards,
-            totals: Totals::default(),
-            limit: AtomicU64::new(limit_bytes),
-            effective_limit: AtomicU64::new(limit_bytes),
+            ledger: Ledger::new(REUSABLE_MIN_BYTES * shard_map.hash_shards()),
             peak: AtomicU64::new(0),
             policy: Mutex::new(policy),
             evicts: AtomicBool::new(policy != Policy::NoEviction),
             evicts_any_key: AtomicBool::new(policy.is_allkeys()),
-            roles: Roles::default(),
+            eras,
+            expiry_delay_ms: AtomicU64::new(0),
             pinned: PinnedTotal::default(),
             compression: Compression::default(),
             flash: OnceLock::new(),
@@ -211,6 +191,7 @@ impl Keyspace {
             open_slot: AtomicU16::new(u16::MAX),
             pending_modified_keys: PendingModifiedKeys::default(),
         };
+        keyspace.set_limit_bytes(limit_bytes);
         for number in 0..shard_map.hash_shards() {
             keyspace.lock(number).allocate_tables(0);
         }
@@ -357,14 +338,12 @@ impl Keyspace {
     pub fn set_policy(&self, policy: Policy) {
         let mut current = self.policy.lock();
         *current = policy;
-        if !policy.is_allkeys() {
-            self.effective_limit.store(self.limit_bytes(), Ordering::Relaxed);
-        }
         self.evicts.store(policy != Policy::NoEviction, Ordering::Relaxed);
         self.evicts_any_key.store(policy.is_allkeys(), Ordering::Relaxed);
         for number in 0..self.shards.len() {
             let mut shard = self.lock(number);
             shard.policy = policy;
+            shard.eras.cancel_clearing();
             for db in shard.dbs_mut() {
                 db.eviction.set_policy(policy);
                 db.table.stubs.has_protected |= !policy.is_allkeys();
@@ -385,6 +364,12 @@ impl Keyspace {
     /// Turns active expiry on or off.
     pub fn set_active_expire(&self, on: bool) {
         self.active_expire.store(on, Ordering::Relaxed);
+    }
+
+    /// Sets how long a replica keeps the expired keys of its primary's slots. It must be longer than a change
+    /// takes from the primary to an in-sync replica.
+    pub fn set_expiry_delay_ms(&self, delay_ms: u64) {
+        self.expiry_delay_ms.store(delay_ms, Ordering::Relaxed);
     }
 
     /// Suspends active expiry for an import, or resumes it. Eviction continues.
@@ -419,28 +404,23 @@ impl Keyspace {
         }
     }
 
-    /// Whether memory usage exceeds the limit. Below the limit, this costs at most two atomic loads. A
-    /// replica may exceed the limit a little ([`crate::memory::roles`]).
+    /// `maxmemory` in bytes; 0 means no limit.
     #[inline]
-    pub fn is_over_limit(&self) -> bool {
-        let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
-        limit != 0
-            && self.totals.used.load(Ordering::Relaxed) > limit
-            && self.excess_bytes() > self.tolerated_bytes()
+    pub fn limit_bytes(&self) -> u64 {
+        self.ledger.limit_bytes()
+    }
+
+    /// Changes the limit. Later writes and maintenance evict any excess.
+    pub fn set_limit_bytes(&self, limit_bytes: u64) {
+        self.ledger.set_limit_bytes(limit_bytes);
+        for eras in &self.eras {
+            eras.set_limit(self.ledger.budget().limit.cast_unsigned());
+        }
     }
 
     /// Memory usage that counts towards the limit: resident bytes without the free cells that count as available.
     pub fn counted_bytes(&self) -> u64 {
-        let used = self.totals.used.load(Ordering::Relaxed);
-        let limit = self.limit.load(Ordering::Relaxed) as i64;
-        (used - self.room_in_slabs(if limit == 0 { used } else { limit })).max(0) as u64
-    }
-
-    /// Bytes of free cells that count as available under a limit of `base` bytes.
-    #[inline]
-    fn room_in_slabs(&self, base: i64) -> i64 {
-        let most = (base / REUSABLE_SHARE).max((REUSABLE_MIN_BYTES * self.shard_map().hash_shards()) as i64);
-        self.totals.reusable.load(Ordering::Relaxed).min(most)
+        self.ledger.data_bytes().max(0).cast_unsigned()
     }
 
     /// Highest value of [`Keyspace::counted_bytes`] at any maintenance tick.
@@ -448,102 +428,20 @@ impl Keyspace {
         self.peak.fetch_max(self.counted_bytes(), Ordering::Relaxed).max(self.counted_bytes())
     }
 
-    /// Counted bytes above the effective limit; negative if memory is available.
-    #[inline]
-    pub(super) fn excess_bytes(&self) -> i64 {
-        let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
-        if limit == 0 {
-            return i64::MIN;
-        }
-        self.totals.used.load(Ordering::Relaxed) - self.room_in_slabs(limit) - limit
-    }
-
-    /// Evicts entries before a write to `shard` that will add about `wanted_bytes`. The caller must hold no lock.
-    ///
-    /// The work is bounded by the size of the write. If the bound is reached first, the write proceeds, and later
-    /// writes and maintenance ticks evict further. The write fails only if no entry may be evicted, or none of its
-    /// own database if that has outgrown a cluster node (`memory/databases.rs`).
-    pub fn evict_for(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
-        if shard >= self.shard_map().hash_shards() {
-            self.shrink_database(shard, slices_for(wanted_bytes))?;
-        }
-        self.evict_to(self.tolerated_bytes(), shard, wanted_bytes, |victim| Some(self.lock(victim)))
-            .or_else(|_| self.overdraw_for_client(wanted_bytes))
-    }
-
-    /// As [`Keyspace::evict_for`], for a change that another node sends. It may exceed the limit a little if this
-    /// node is a replica ([`crate::memory::roles`]). Shards that a long command has locked are skipped.
-    pub fn evict_for_incoming(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
-        let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
-        self.evict_to(self.tolerated_incoming_bytes(), shard, wanted_bytes, lock)
-            .or_else(|_| self.overdraw_for_incoming(shard, wanted_bytes))
-    }
-
-    /// Evicts entries until a write of `wanted_bytes` will exceed the limit by at most `tolerated`. `lock` returns `None`
-    /// for a busy shard.
-    pub(super) fn evict_to<'a>(
-        &'a self,
-        tolerated: i64,
-        shard: usize,
-        wanted_bytes: usize,
-        lock: impl Fn(usize) -> Option<ShardGuard<'a>>,
-    ) -> Result<(), OutOfMemory> {
-        let wanted = wanted_bytes.min(i64::MAX as usize / 2) as i64;
-        let excess_bytes = || self.excess_bytes().saturating_add(wanted).saturating_sub(tolerated);
-        if excess_bytes() <= 0 {
-            return Ok(());
-        }
-        let limit = self.limit_bytes() as i64;
-        if self.compression.spares_keys()
-            && wanted <= limit
-            && self.sweep_for(shard, slices_for(wanted_bytes), wanted, &excess_bytes, &lock)
-        {
-            return Ok(());
-        }
-        if !self.evicts() {
-            return if self.excess_bytes() > tolerated { Err(OutOfMemory) } else { Ok(()) };
-        }
-        if wanted > limit {
-            return Err(OutOfMemory);
-        }
-        let mut search = VictimSearch::new(self, self.fuller_shard(shard));
-        let headroom_bytes = (limit / HEADROOM_SHARE).min(HEADROOM_BYTES_MAX);
-        let mut slices = slices_for(wanted_bytes);
-        while slices > 0 {
-            slices -= 1;
-            let bytes = excess_bytes();
-            if bytes <= 0 {
-                break;
-            }
-            if search.run_slice(bytes + headroom_bytes, slices == 0, &lock).is_none() {
-                // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
-                if search.has_skipped_shards() {
-                    return Ok(());
-                }
-                if !self.evict_stubs(shard, (bytes + headroom_bytes) as usize, &lock) {
-                    return Err(OutOfMemory);
-                }
-                search = VictimSearch::new(self, shard);
-            }
-        }
-        Ok(())
-    }
-
-    /// A writer's shard, or a random other one if that has fewer free cells. Eviction begins there. So the free cells stay
-    /// evenly spread, and the next writes fill them before defragmentation has to move any entry.
-    fn fuller_shard(&self, own: usize) -> usize {
-        let shards = self.shard_map().hash_shards();
-        let random =
-            self.totals.reusable.load(Ordering::Relaxed).cast_unsigned().wrapping_mul(GOLDEN_RATIO) >> 32;
-        let other = random as usize % shards;
-        let free_bytes = |shard: usize| self.shards[shard].reusable.load(Ordering::Relaxed);
-        if own < shards && free_bytes(other) + UNPUBLISHED_BYTES_MAX < free_bytes(own) { other } else { own }
-    }
-
-    /// Whether there are more free cells than count as available.
-    #[inline]
-    pub(super) fn is_fragmented(&self) -> bool {
-        self.totals.reusable.load(Ordering::Relaxed) > self.room_in_slabs(self.limit_bytes() as i64)
+    /// Tells the [simulations](crate::curve) the present limit, policy and reads. Call it a few times per
+    /// second.
+    pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
+        // With another limit, the copies would take about the same share.
+        let budget = self.ledger.budget();
+        let room_bytes = self.limit_bytes() as f64 * (1.0 - budget.copies as f64 / budget.data.max(1) as f64);
+        let real = RealCache {
+            limit_bytes: self.limit_bytes(),
+            policy: self.policy(),
+            compression: self.compression.generation(),
+            room_bytes: (room_bytes - self.compression.bytes() as f64).max(0.0),
+            reads,
+        };
+        self.curve.tick(real, now_ms);
     }
 
     /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild, sweep and
@@ -557,11 +455,10 @@ impl Keyspace {
         let expire = may_remove && !is_reserved && is_active;
         let mut removals = false;
         let mut housekeeping = false;
-        let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);
-        let rebuilds_queues = is_tight || !self.roles.is_table_changing(now_ms);
+        let is_tight = self.ledger.budget().is_nearly_full();
         for db in guard.dbs_mut() {
             if db.observers.has_replica_slots() {
-                let delay_ms = self.roles.note_copies(shard);
+                let delay_ms = self.expiry_delay_ms.load(Ordering::Relaxed);
                 removals |=
                     expire && ActiveExpiry::new(db).expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);
                 removals |=
@@ -571,7 +468,7 @@ impl Keyspace {
                 removals |= ActiveExpiry::new(db).expire_fields(now_ms, FIELDS_PER_SLICE);
             }
             housekeeping |= db.fill_leases().forget_slice(now_ms);
-            housekeeping |= rebuilds_queues && Evictor::new(db).rebuild_queues_slice();
+            housekeeping |= Evictor::new(db).rebuild_queues_slice();
         }
         housekeeping |= self.sweep_slice(&mut guard);
         housekeeping |= self.flash_slice(&mut guard, now_ms, may_remove && !is_reserved);
@@ -579,16 +476,11 @@ impl Keyspace {
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);
         // In a full cache, the next writes fill the free cells, as long as these count as available.
-        let is_worthwhile = if is_tight { self.is_fragmented() } else { !in_burst };
+        let is_worthwhile = if is_tight { self.ledger.is_fragmented() } else { !in_burst };
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
         self.rounds.report_surplus(&guard);
         drop(guard);
-        let is_over_limit = self.excess_bytes() > self.tolerated_incoming_bytes();
-        if may_remove && is_over_limit && self.evicts() && !self.needs_training(0) {
-            removals |=
-                self.evict_to_flash(shard).unwrap_or_else(|| self.evict_for_incoming(shard, 0).is_ok());
-        }
-        removals |= may_remove && self.evict_for_replicas(shard);
+        removals |= may_remove && self.reclaimer(shard).drain();
         match (removals || housekeeping && is_tight, housekeeping) {
             (true, _) => Backlog::MemoryPressure,
             (false, true) => Backlog::Housekeeping,
@@ -624,17 +516,12 @@ impl Keyspace {
         shards.map(|shard| Some(shard?.existing_db_mut(db).map_or(0, |db| db.entries() as u64))).sum()
     }
 
-    /// Counts memory that belongs to no shard.
-    pub(super) fn add_used_bytes(&self, bytes: i64) {
-        self.totals.used.fetch_add(bytes, Ordering::Relaxed);
-    }
-
     /// Publishes a shard's change of memory usage. The caller must hold its lock.
     #[inline]
     pub(super) fn publish(&self, shared: &SharedShard, delta: MemoryUsage, exact: bool) {
         for (sum, own, unpublished, delta) in [
-            (&self.totals.used, &shared.used, &shared.used_unpublished, delta.bytes),
-            (&self.totals.reusable, &shared.reusable, &shared.reusable_unpublished, delta.reusable),
+            (&self.ledger.totals.used, &shared.used, &shared.used_unpublished, delta.bytes),
+            (&self.ledger.totals.reusable, &shared.reusable, &shared.reusable_unpublished, delta.reusable),
         ] {
             // Only the lock's holder writes these, so separate loads and stores suffice.
             own.store(own.load(Ordering::Relaxed) + delta, Ordering::Relaxed);
@@ -647,11 +534,6 @@ impl Keyspace {
             }
         }
     }
-}
-
-/// Eviction slices that a write of this size may run.
-pub(super) fn slices_for(wanted_bytes: usize) -> usize {
-    SLICES_MIN + wanted_bytes / SLICE_BYTES
 }
 
 fn spawn_dropper(pending: Arc<AtomicUsize>) -> SyncSender<DeferredDrop> {

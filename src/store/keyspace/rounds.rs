@@ -57,6 +57,12 @@ pub(crate) struct Quota {
     bytes: i64,
 }
 
+impl Quota {
+    pub(crate) fn spend(&mut self, bytes: i64) {
+        self.bytes -= bytes;
+    }
+}
+
 impl Rounds {
     pub(crate) fn new(shards: usize) -> Self {
         Self {
@@ -212,8 +218,12 @@ impl<'a> VictimSearch<'a> {
             // The caller reads the totals next, and would evict again for bytes that were not published.
             shard.exact = true;
             // Excess free cells are recovered by emptying slabs, not by evicting more.
-            if keyspace.is_fragmented() && shard.defrag_if_sparse() {
+            if keyspace.ledger.is_fragmented() && shard.defrag_if_sparse() {
                 return Some(0);
+            }
+            if shard.eras.is_clearing() {
+                drop(shard);
+                return self.clear_slice(number, bytes, lock);
             }
             slice.spares_accessed =
                 !is_last && !self.open_shards().without(self.hot | ShardSet::of(number)).is_empty();
@@ -228,6 +238,41 @@ impl<'a> VictimSearch<'a> {
             // The next shard continues the same slice, which bounds the work of one call.
             examined = slice.examined;
         }
+    }
+
+    /// As [`Self::run_slice`], while the [eras](crate::eviction::eras) of the shard `first` are being cleared.
+    #[cold]
+    fn clear_slice(
+        &mut self,
+        first: usize,
+        bytes: i64,
+        lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
+    ) -> Option<i64> {
+        let keyspace = self.keyspace;
+        let eras = &keyspace.eras[first];
+        let mut slice = EvictionSlice::default();
+        while eras.is_clearing() && slice.count_examined() {
+            let rank = eras.lowest();
+            let Some(number) = eras.pending().without(self.busy).next_from(first) else {
+                // The order waits for busy shards, but the bound on memory does not.
+                let budget = keyspace.ledger.budget();
+                if budget.data <= budget.data_max() {
+                    return None;
+                }
+                eras.report(self.busy, rank, rank + 1);
+                continue;
+            };
+            let Some(mut shard) = lock(number).filter(|_| !keyspace.is_reserved(number)) else {
+                self.busy.insert(number);
+                continue;
+            };
+            shard.exact = true;
+            let freed = shard.clear_rank(bytes, &mut slice);
+            if slice.evicted > 0 {
+                return Some(freed);
+            }
+        }
+        Some(0)
     }
 
     /// Records what a slice has shown about a shard. `queue` is the one that the search had selected, if any.
@@ -314,7 +359,7 @@ mod tests {
         for number in numbers {
             let name = format!("{prefix}{number}");
             let shard = keyspace.shard_map().key(name.as_bytes()).shard;
-            keyspace.evict_for(shard, VALUE.len()).expect("a key can be evicted");
+            keyspace.reclaimer(shard).before_write(VALUE.len()).expect("a key can be evicted");
             set(keyspace, name.as_bytes(), &VALUE, ExpiryUpdate::At(START_MS + ttl_ms + number), START_MS);
         }
     }
@@ -433,7 +478,10 @@ mod tests {
                     foreign_locks.set(foreign_locks.get() + u64::from(shard != own));
                     Some(keyspace.lock(shard))
                 };
-                keyspace.evict_to(0, own, 100, lock).expect("a key can be evicted");
+                keyspace
+                    .reclaimer(own)
+                    .down_to(keyspace.ledger.budget().limit - 100, 100, lock)
+                    .expect("a key can be evicted");
                 set(
                     &keyspace,
                     name.as_bytes(),

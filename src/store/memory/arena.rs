@@ -516,6 +516,28 @@ impl Arena {
             .map(move |cell| Handle::new(slab as u32, cell as u16))
     }
 
+    /// The byte at `offset` of each cell of `slab` from cell number `from` on, whether it is used or not.
+    pub(crate) fn header_bytes(
+        &self,
+        slab: usize,
+        from: usize,
+        offset: usize,
+    ) -> impl ExactSizeIterator<Item = u8> {
+        let own = &self.slabs[slab];
+        let cell_bytes = usize::from(own.cell_bytes).max(1);
+        own.data
+            .get(from * cell_bytes + offset..own.bump as usize * cell_bytes)
+            .unwrap_or_default()
+            .iter()
+            .step_by(cell_bytes)
+            .copied()
+    }
+
+    /// The handle of a cell, if it is used.
+    pub(crate) fn used_cell(&self, slab: usize, cell: usize) -> Option<Handle> {
+        Some(Handle::new(slab as u32, cell as u16)).filter(|&handle| self.cell(handle)[0] != 0)
+    }
+
     fn add_slab(&mut self, class: usize) -> Result<u32, ArenaFull> {
         let cell_bytes = class_bytes(class);
         let held = self.classes.get(class).map_or(0, |class| class.bytes);

@@ -4,6 +4,7 @@
 use crate::cpu;
 use crate::memory::size_class::{allocated_bytes, size_class};
 use crate::value::Value;
+use crate::value::relocator::{Paused, Relocator};
 
 /// Larger values are dropped on a background thread, not by the command that removes them.
 pub(crate) const BACKGROUND_DROP_BYTES: usize = 1024 * 1024;
@@ -28,16 +29,98 @@ impl Object {
             value => value.heap_bytes(),
         }
     }
+
+    /// Moves key and value to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        if let Some(key) = &mut self.key {
+            relocator.slice(key);
+        }
+        match &mut self.value {
+            Value::Str(string) => {
+                relocator.string(string, self.spare_bytes);
+                Ok(())
+            }
+            Value::List(list) => list.relocate(relocator),
+            Value::SortedSet(set) => set.relocate(relocator),
+            Value::Hash(hash) => hash.relocate(relocator),
+            Value::Set(set) => set.relocate(relocator),
+            Value::Stream(stream) => {
+                relocator.boxed(stream, Box::default);
+                stream.relocate(relocator)
+            }
+        }
+    }
 }
 
 /// Objects in a page of the table: 4 KiB, which is one of jemalloc's size classes.
-const PAGE_OBJECTS: usize = 64;
+const PAGE_OBJECTS: usize = u64::BITS as usize;
 
 #[derive(Debug, Default)]
 struct Page {
-    /// [`PAGE_OBJECTS`] places, or none if the page is empty.
+    /// The places in the order of their numbers. A new page has [`PAGE_OBJECTS`], and an empty one has none.
     objects: Vec<Option<Object>>,
+    /// One bit for each number whose place was dropped when the page shrank.
+    dropped: u64,
     len: usize,
+}
+
+impl Page {
+    fn heap_bytes(&self) -> usize {
+        size_class(self.objects.capacity() * size_of::<Option<Object>>())
+    }
+
+    /// The position of a number's place in `objects`; `None` if it was dropped.
+    #[inline]
+    fn position(&self, number: u32) -> Option<usize> {
+        let at = number as usize % PAGE_OBJECTS;
+        if self.dropped == 0 { Some(at) } else { self.position_after_shrinking(at) }
+    }
+
+    #[cold]
+    fn position_after_shrinking(&self, at: usize) -> Option<usize> {
+        let dropped_before = (self.dropped & ((1 << at) - 1)).count_ones() as usize;
+        (self.dropped & (1 << at) == 0).then_some(at - dropped_before)
+    }
+
+    #[inline]
+    fn place(&self, number: u32) -> Option<&Option<Object>> {
+        self.objects.get(self.position(number)?)
+    }
+
+    #[inline]
+    fn place_mut(&mut self, number: u32) -> Option<&mut Option<Object>> {
+        let position = self.position(number)?;
+        self.objects.get_mut(position)
+    }
+
+    /// Allocates the place of a number that has none.
+    fn add_place(&mut self, number: u32) {
+        if self.len == 0 {
+            self.objects.reserve_exact(PAGE_OBJECTS);
+            self.objects.resize_with(PAGE_OBJECTS, || None);
+            return;
+        }
+        self.dropped &= !(1 << (number as usize % PAGE_OBJECTS));
+        let position = self.position(number).expect("the place is no longer dropped");
+        self.objects.reserve_exact(1);
+        self.objects.insert(position, None);
+    }
+
+    /// Drops the vacant places if they are the majority.
+    fn shrink_if_sparse(&mut self) {
+        if self.len * 2 >= self.objects.len() {
+            return;
+        }
+        let mut dropped = 0;
+        for number in 0..PAGE_OBJECTS as u32 {
+            if self.place(number).is_none_or(Option::is_none) {
+                dropped |= 1 << number;
+            }
+        }
+        self.dropped = dropped;
+        self.objects.retain(Option::is_some);
+        self.objects.shrink_to_fit();
+    }
 }
 
 /// Objects by number; numbers are reused. The table grows and shrinks in pages, so growth copies almost nothing.
@@ -47,14 +130,14 @@ pub(crate) struct ObjectTable {
     vacant: Vec<u32>,
     /// Upper bound of all numbers in use.
     next_number: u32,
-    allocated_pages: usize,
+    /// Heap memory of the objects and the pages.
     bytes: usize,
 }
 
 impl ObjectTable {
     /// Heap memory of all objects and their table in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes + self.allocated_pages * PAGE_OBJECTS * size_of::<Option<Object>>()
+        self.bytes
     }
 
     /// Stores an object and returns its number.
@@ -72,24 +155,23 @@ impl ObjectTable {
             self.pages.push(Page::default());
         }
         let page = &mut self.pages[at / PAGE_OBJECTS];
-        if page.len == 0 {
-            page.objects.reserve_exact(PAGE_OBJECTS);
-            page.objects.resize_with(PAGE_OBJECTS, || None);
-            self.allocated_pages += 1;
+        if page.place(number).is_none() {
+            self.bytes -= page.heap_bytes();
+            page.add_place(number);
+            self.bytes += page.heap_bytes();
         }
         page.len += 1;
-        page.objects[at % PAGE_OBJECTS] = Some(object);
+        *page.place_mut(number).expect("the number has a place") = Some(object);
         number
     }
 
     /// Removes an object. Its number can be reused.
     pub(crate) fn remove(&mut self, number: u32) -> Option<Object> {
         let page = self.pages.get_mut(number as usize / PAGE_OBJECTS)?;
-        let object = page.objects.get_mut(number as usize % PAGE_OBJECTS)?.take()?;
+        let object = page.place_mut(number)?.take()?;
         page.len -= 1;
         if page.len == 0 {
-            page.objects = Vec::new();
-            self.allocated_pages -= 1;
+            self.bytes -= std::mem::take(page).heap_bytes();
         }
         self.bytes -= object.heap_bytes();
         self.vacant.push(number);
@@ -104,7 +186,7 @@ impl ObjectTable {
         edit: impl FnOnce(&mut Object) -> R,
     ) -> Option<(R, usize, usize)> {
         let page = self.pages.get_mut(number as usize / PAGE_OBJECTS)?;
-        let object = page.objects.get_mut(number as usize % PAGE_OBJECTS)?.as_mut()?;
+        let object = page.place_mut(number)?.as_mut()?;
         let before = object.heap_bytes();
         let result = edit(object);
         let after = object.heap_bytes();
@@ -125,16 +207,31 @@ impl ObjectTable {
     #[inline]
     pub(crate) fn get(&self, number: u32) -> Option<&Object> {
         let page = self.pages.get(number as usize / PAGE_OBJECTS)?;
-        page.objects.get(number as usize % PAGE_OBJECTS)?.as_ref()
+        page.place(number)?.as_ref()
     }
 
     /// Prefetches an object's place in the table, but not the memory that it owns.
     #[inline]
     pub(crate) fn prefetch(&self, number: u32) {
         let page = self.pages.get(number as usize / PAGE_OBJECTS);
-        if let Some(place) = page.and_then(|page| page.objects.get(number as usize % PAGE_OBJECTS)) {
+        if let Some(place) = page.and_then(|page| page.place(number)) {
             cpu::prefetch_value(place);
         }
+    }
+
+    /// Shrinks sparse pages, and moves pages and objects to new memory. All objects keep their numbers.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.each(self.pages.len(), |relocator, number| {
+            let page = &mut self.pages[number];
+            self.bytes -= page.heap_bytes();
+            page.shrink_if_sparse();
+            self.bytes += page.heap_bytes();
+            relocator.vec(&mut page.objects);
+            relocator.each(page.objects.len(), |relocator, at| match &mut page.objects[at] {
+                Some(object) => object.relocate(relocator),
+                None => Ok(()),
+            })
+        })
     }
 
     /// Recounts everything; for tests.
@@ -142,7 +239,8 @@ impl ObjectTable {
     pub(crate) fn validate(&self, entries: usize) {
         let held: Vec<&Object> = self.pages.iter().flat_map(|page| page.objects.iter().flatten()).collect();
         assert_eq!((held.len(), self.next_number as usize - self.vacant.len()), (entries, entries));
-        assert_eq!(held.iter().map(|object| object.heap_bytes()).sum::<usize>(), self.bytes);
-        assert_eq!(self.pages.iter().filter(|page| page.len > 0).count(), self.allocated_pages);
+        let page_bytes: usize = self.pages.iter().map(Page::heap_bytes).sum();
+        assert_eq!(held.iter().map(|object| object.heap_bytes()).sum::<usize>() + page_bytes, self.bytes);
+        assert!(self.pages.iter().all(|page| page.len > 0 || page.heap_bytes() == 0));
     }
 }

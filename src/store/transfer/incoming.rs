@@ -100,6 +100,8 @@ pub struct IncomingSlots {
     slots: Vec<Slot>,
     /// The database of the slots.
     database: usize,
+    /// The keys arrive in bulk, and not in the order of their writes.
+    is_copy: bool,
     partial_entry: Option<PartialEntry>,
     partial_collection: Option<PartialCollection>,
     lost_keys: Vec<LostKey>,
@@ -195,7 +197,7 @@ impl IncomingSlots {
         for &slot in slots {
             keyspace.hide_slot(slot);
         }
-        Self::of_hidden(slots.iter().copied())
+        Self { is_copy: true, ..Self::of_hidden(slots.iter().copied()) }
     }
 
     /// Accepts the records of hidden slots of one database.
@@ -289,7 +291,8 @@ impl IncomingSlots {
             }
             Record::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part } => {
                 self.check_hidden(keyspace, slot)?;
-                keyspace.evict_for_incoming(
+                self.make_room(
+                    keyspace,
                     keyspace.shard_map().shard_of(slot),
                     key_bytes.saturating_add(value_bytes),
                 )?;
@@ -305,11 +308,24 @@ impl IncomingSlots {
         }
     }
 
+    fn make_room(&self, keyspace: &Keyspace, shard: usize, bytes: usize) -> Result<(), OutOfMemory> {
+        let reclaimer = keyspace.reclaimer(shard);
+        if self.is_copy { reclaimer.before_load(bytes) } else { reclaimer.before_change(bytes) }
+    }
+
     fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ApplyError> {
         let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
         let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.observers.is_hidden(local));
         if hidden { self.check_incoming(slot) } else { Err(ApplyError::UnexpectedSlot(slot)) }
+    }
+
+    /// Fails unless the slot is hidden. The node may have become its owner since the record was decoded.
+    fn hidden_key<'a>(&self, db: &'a mut Db, key: &'a Key<'a>) -> Result<HiddenKey<'a>, ApplyError> {
+        if !db.observers.is_hidden(key.hashed.slot) {
+            return Err(ApplyError::UnexpectedSlot(key.slot));
+        }
+        Ok(HiddenKey { db, key, is_copy: self.is_copy })
     }
 
     fn check_incoming(&self, slot: Slot) -> Result<(), ApplyError> {
@@ -341,14 +357,14 @@ impl IncomingSlots {
             return self.append_elements(keyspace, &key, meta, &value, now_ms);
         }
         self.discard_parts(&key);
-        keyspace.evict_for_incoming(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
+        self.make_room(keyspace, key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let value = decode_body(meta.body, value)?.with_clock_offset(self.clock_offset_ms);
         let entry =
             IncomingEntry { meta, attributes: attributes.as_attributes(), value: NewValue::Decoded(value) };
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        HiddenKey::new(shard.db(MIGRATION_DB), &key)?.put(Some(entry), now_ms)
+        self.hidden_key(shard.db(MIGRATION_DB), &key)?.put(Some(entry), now_ms)
     }
 
     /// Appends a part of a large collection, and stores the collection once it is complete. A record of changed
@@ -374,15 +390,14 @@ impl IncomingSlots {
         let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
         let value = value.ok_or(RecordError::Unknown)?;
         // Memory of an incomplete collection is counted nowhere else.
-        keyspace
-            .evict_for_incoming(key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
+        self.make_room(keyspace, key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
         if !is_last {
             self.partial_collection = Some(PartialCollection { key: key.bytes.into(), value });
             return Ok(());
         }
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        HiddenKey::new(shard.db(MIGRATION_DB), key)?.put(non_empty_collection(meta, value), now_ms)
+        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(non_empty_collection(meta, value), now_ms)
     }
 
     /// Drops the parts of a key that now arrives whole.
@@ -418,9 +433,9 @@ impl IncomingSlots {
             self.partial_collection = Some(partial);
             return Ok(());
         }
-        keyspace.evict_for_incoming(key.shard, room)?;
+        self.make_room(keyspace, key.shard, room)?;
         let mut shard = keyspace.lock(key.shard);
-        let taken = HiddenKey::new(shard.db(MIGRATION_DB), key)?.take_value();
+        let taken = self.hidden_key(shard.db(MIGRATION_DB), key)?.take_value();
         // The lock stays taken: clients may read the copy, and must not see the entry without its value.
         let value = match taken {
             Some(mut value) => apply(self, &mut value)?.then_some(value),
@@ -432,7 +447,7 @@ impl IncomingSlots {
         }
         let incoming = value.and_then(|value| non_empty_collection(meta, value));
 
-        HiddenKey::new(shard.db(MIGRATION_DB), key)?.put(incoming, now_ms)
+        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(incoming, now_ms)
     }
 
     /// Decodes short changes from the start of `records`, within the bounds and as long as they belong to one
@@ -482,12 +497,12 @@ impl IncomingSlots {
         let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else { return Ok(0) };
         // Removals are the way out for a node that is over its limit, so they are never refused.
         if batch.wanted_bytes > 0 {
-            keyspace.evict_for_incoming(shard, batch.wanted_bytes)?;
+            self.make_room(keyspace, shard, batch.wanted_bytes)?;
         }
         let mut guard = keyspace.lock(shard);
         let db = guard.db(MIGRATION_DB);
         for (key, change) in batch.changes {
-            let target = HiddenKey::new(db, &key)?;
+            let target = self.hidden_key(db, &key)?;
             let is_applied = match change {
                 IncomingChange::Entry(entry) => {
                     self.entries += 1;
@@ -538,27 +553,20 @@ impl IncomingSlots {
 struct HiddenKey<'a> {
     db: &'a mut Db,
     key: &'a Key<'a>,
+    is_copy: bool,
 }
 
-impl<'a> HiddenKey<'a> {
-    /// Fails unless the slot is hidden. The node may have become its owner since the record was decoded.
-    fn new(db: &'a mut Db, key: &'a Key<'a>) -> Result<Self, ApplyError> {
-        if !db.observers.is_hidden(key.hashed.slot) {
-            return Err(ApplyError::UnexpectedSlot(key.slot));
-        }
-        Ok(Self { db, key })
-    }
-
+impl HiddenKey<'_> {
     /// Takes the value out of the entry; `None` if the key does not exist.
     fn take_value(self) -> Option<Value> {
-        let Self { db, key } = self;
+        let Self { db, key, .. } = self;
         let found = db.peek(key)?;
         db.take_value(found).or_else(|| db.copy_value(found))
     }
 
     /// Stores an incoming value, or removes the key.
     fn put(self, incoming: Option<IncomingEntry<'_>>, now_ms: u64) -> Result<(), ApplyError> {
-        let Self { db, key } = self;
+        let Self { db, key, .. } = self;
         let found = db.peek(key);
         let is_live = |IncomingEntry { meta, attributes, .. }: &IncomingEntry<'_>| {
             Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms) != Freshness::Expired
@@ -576,12 +584,15 @@ impl<'a> HiddenKey<'a> {
         let key = &Key { probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)), ..*key };
         db.put(key, found, value, metadata, now_ms)?;
         db.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
+        if self.is_copy {
+            db.forget_order(key);
+        }
         Ok(())
     }
 
     /// Writes bytes into an incoming string. Returns false if the key is no string of at least `offset` bytes.
     fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
-        let Self { db, key } = self;
+        let Self { db, key, .. } = self;
         let is_long_enough = |found: &Found| db.string(*found).is_some_and(|string| string.len() >= offset);
         let Some(found) = db.peek(key).filter(is_long_enough) else { return Ok(false) };
         let Some(found) = db.expand(key, found)? else { return Ok(false) };
@@ -591,7 +602,7 @@ impl<'a> HiddenKey<'a> {
 
     /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key does not exist.
     fn set_expiry(self, expires_at_ms: Option<u64>, now_ms: u64) -> Result<bool, ApplyError> {
-        let Self { db, key } = self;
+        let Self { db, key, .. } = self;
         let Some(found) = db.peek(key) else { return Ok(false) };
         db.touch(found, now_ms);
         if db.expires_at_ms(found) != expires_at_ms {

@@ -116,9 +116,6 @@ impl Keyspace {
             let mut role = SlotRole::new(db, local);
             role.hide();
             role.set_replica(is_replica);
-            if is_replica {
-                self.roles.note_copies(self.shard_map().shard_of(slot));
-            }
         });
     }
 

@@ -6,6 +6,7 @@
 //! [`Ints`] reads borrowed bytes; [`IntBuf`] owns and edits them. Invalid bytes never cause a panic.
 
 use crate::memory::size_class::size_class;
+use crate::value::relocator::Relocator;
 
 const HEADER_BYTES: usize = 8;
 /// Most integers, as in Redis: the array stays within 8 GiB.
@@ -233,6 +234,11 @@ impl IntBuf {
         if let Some(place) = self.0.get_mut(4..HEADER_BYTES) {
             place.copy_from_slice(&count.to_le_bytes());
         }
+    }
+
+    /// Moves the bytes to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) {
+        relocator.vec(&mut self.0);
     }
 }
 

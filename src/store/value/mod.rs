@@ -11,6 +11,7 @@
 //! listpack  intset               packed encodings
 //! hash_table  small_bytes        building blocks of large collections
 //! dirty_elements                 elements changed since another node received them
+//! relocator                      moves values to new memory, against fragmentation
 //! digest                         digests of values
 //! rdb                            values in RDB format
 //! ```
@@ -26,6 +27,7 @@ pub(crate) mod intset;
 pub mod list;
 pub mod listpack;
 pub mod rdb;
+pub(crate) mod relocator;
 pub mod set;
 pub mod small_bytes;
 pub mod stream;

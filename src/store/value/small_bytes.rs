@@ -7,6 +7,7 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 use crate::memory::size_class::size_class;
+use crate::value::relocator::Relocator;
 
 /// Longest string that needs no allocation.
 pub const INLINE_MAX: usize = 22;
@@ -48,6 +49,13 @@ impl SmallBytes {
         match &self.0 {
             SmallBytesRepr::Inline { .. } => 0,
             SmallBytesRepr::Heap(bytes) => size_class(bytes.len()),
+        }
+    }
+
+    /// Moves the bytes to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) {
+        if let SmallBytesRepr::Heap(bytes) = &mut self.0 {
+            relocator.slice(bytes);
         }
     }
 }

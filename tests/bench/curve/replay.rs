@@ -104,7 +104,7 @@ fn request(real: &Keyspace, samplers: &[Keyspace], request: Request<'_>) -> bool
         return true;
     }
     drop(shard);
-    real.evict_for(key.shard, value.len()).expect("a key can be evicted");
+    real.reclaimer(key.shard).before_write(value.len()).expect("a key can be evicted");
     let mut shard = real.lock(key.shard);
     let db = shard.db(0);
     db.set_string(&key, None, NewString { bytes: value, raw: false }, expiry, now_ms).expect("there is room");

@@ -172,7 +172,7 @@ fn a_new_owner_evicts_no_key_before_its_log_has_begun() {
         for shard in 0..hub.keyspace.shards() {
             while hub.keyspace.maintain(shard, hub.clock.wall_ms(), true) != Backlog::None {}
         }
-        let _ = hub.keyspace.evict_for(hub.keyspace.shard_map().shard_of(*slot), 0);
+        let _ = hub.keyspace.reclaimer(hub.keyspace.shard_map().shard_of(*slot)).before_write(0);
         hub.keyspace.slot_len(*slot)
     };
     hub.keyspace.set_policy(Policy::AllkeysLru);

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use larder::base::rules::definition::parse_lines;
-use larder::base::slot::Slot;
+use larder::base::slot::{Slot, slot_of};
+use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
+use larder::cluster::slot_table::SlotTable;
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
 
+use crate::nodes::{bootstrapped_table, id, member};
 use crate::support::compression;
 use crate::support::embedded::EmbeddedServer;
 
@@ -170,95 +173,85 @@ fn a_script_in_a_transaction_runs_in_a_full_cache() {
     assert_eq!(node.line("EXEC").to_string(), "[OK]");
 }
 
+/// Installs a table in which this node is the first of two, and makes it a replica of the other one's hash slots.
+fn replicate_second_node(node: &EmbeddedServer) -> SlotTable {
+    let table = bootstrapped_table((0..2).map(|number| member(number, 7000 + u16::from(number))).collect());
+    for slot in table.owned_slots(id(1)).iter() {
+        node.hub.keyspace.set_replica_slot(slot, true);
+    }
+    node.hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(table.clone()), id(0))));
+    table
+}
+
+/// A prefix of keys in a slot of one member.
+fn tag_of(table: &SlotTable, number: u8) -> String {
+    let slots = table.owned_slots(id(number));
+    (0..).map(|tag| format!("{{{tag}}}")).find(|tag| slots.contains(slot_of(tag.as_bytes()))).expect("a slot")
+}
+
 #[test]
 fn a_full_replica_stops_the_growth_of_a_database() {
-    let mut replica = node("noeviction");
-    write(&mut replica, 1, "job", KEYS * 5 / 8);
-    write(&mut replica, 0, "page", KEYS / 2);
-    replica.hub.keyspace.set_replica_slot(Slot::of_database(1).expect("a database"), true);
-    replica.hub.keyspace.balance_roles();
-    let pressure_bytes = replica.hub.keyspace.pressure_bytes();
-    assert!(pressure_bytes > 0);
-
     let mut primary = node("noeviction");
-    let keyspace = Arc::clone(&primary.hub.keyspace);
     write(&mut primary, 1, "job", KEYS * 5 / 8);
-    keyspace.add_pressure(pressure_bytes);
-    keyspace.balance_roles();
-    assert_eq!(write(&mut primary, 1, "more", 10), 10);
+    primary.hub.keyspace.ledger.add_pressure(1);
+    primary.hub.check_memory();
+    assert!(write(&mut primary, 1, "more", 10) >= 9);
     assert_eq!(write(&mut primary, 0, "page", 10), 0);
     // The replica no longer reports.
-    for _ in 0..10 {
-        keyspace.balance_roles();
-    }
+    primary.hub.check_memory();
     assert_eq!(write(&mut primary, 1, "more", 10), 0);
 }
 
 #[test]
-fn the_copy_of_a_database_does_not_count_as_a_full_slot() {
-    let mut node = node("allkeys-lru");
-    write(&mut node, 1, "job", KEYS / 4);
-    write(&mut node, 0, "page", KEYS / 2);
-    let keyspace = &node.hub.keyspace;
-    keyspace.set_replica_slot(Slot::of_database(1).expect("a database"), true);
-    keyspace.set_limit_bytes(keyspace.counted_bytes() * 9 / 10);
-    keyspace.balance_roles();
-    assert!(keyspace.counted_bytes() > keyspace.limit_bytes());
-    assert_eq!(keyspace.pressure_bytes(), 0, "the node must evict its own keys first");
-}
-
-#[test]
-fn a_node_without_keys_of_its_own_overdraws_most_for_the_copy_of_a_database() {
-    let mut node = node("allkeys-lru");
-    let keyspace = Arc::clone(&node.hub.keyspace);
-    write(&mut node, 1, "job", KEYS / 4);
-    write(&mut node, 0, "page", KEYS / 2);
-    let database = Slot::of_database(1).expect("a database");
-    for slot in SlotSet::hash_slots().iter().chain([database]) {
-        keyspace.set_replica_slot(slot, true);
+fn the_primary_with_more_than_its_grant_frees_the_excess() {
+    for larger in [0, 1] {
+        let mut node = node("allkeys-lru");
+        let table = replicate_second_node(&node);
+        write(&mut node, 0, &tag_of(&table, larger), KEYS / 2);
+        write(&mut node, 0, &tag_of(&table, 1 - larger), KEYS / 4);
+        let keyspace = &node.hub.keyspace;
+        keyspace.set_limit_bytes(keyspace.counted_bytes() * 19 / 20);
+        node.hub.check_memory();
+        keyspace.maintain(0, node.hub.clock.wall_ms(), true);
+        assert_eq!(keyspace.removals().evicted > 0, larger == 0);
+        assert_eq!(node.hub.pressure_bytes(id(1)) > 1, larger == 1);
     }
-    keyspace.balance_roles();
-    let database_shard = keyspace.shard_map().shard_of(database);
-    let admitted_at = |percent: u64| {
-        keyspace.set_limit_bytes(keyspace.counted_bytes() * 100 / percent);
-        [
-            keyspace.evict_for(0, 0),
-            keyspace.evict_for_incoming(0, 0),
-            keyspace.evict_for_incoming(database_shard, 0),
-        ]
-        .map(|outcome| outcome.is_ok())
-    };
-    assert_eq!(admitted_at(108), [true, true, true]);
-    assert!(keyspace.pressure_bytes() > 0, "the primaries must make room");
-    assert_eq!(admitted_at(120), [true, false, true]);
-    assert_eq!(admitted_at(135), [false, false, false]);
 }
 
 #[test]
-fn a_cache_takes_writes_while_copies_have_displaced_all_its_keys() {
+fn copies_never_take_the_last_room_from_clients() {
     let mut node = node("allkeys-lru");
+    let table = replicate_second_node(&node);
+    write(&mut node, 0, &tag_of(&table, 1), KEYS * 3 / 4);
     let keyspace = Arc::clone(&node.hub.keyspace);
-    write(&mut node, 1, "job", KEYS / 2);
-    write(&mut node, 0, "page", KEYS / 4);
-    keyspace.set_replica_slot(Slot::of_database(1).expect("a database"), true);
-    // The roles were last compared while the node had keys of its own. The copy has grown since.
-    keyspace.balance_roles();
-    let copy_bytes = percent_of_limit(&node, 1) * LIMIT_BYTES / 100;
-    keyspace.set_limit_bytes(copy_bytes * 100 / 110);
-    assert_eq!(write(&mut node, 0, "new", KEYS), 0);
-    assert!(keyspace.counted_bytes() < copy_bytes * 120 / 100, "the writes replace each other");
+    let copy_bytes = keyspace.counted_bytes();
+    for (percent, takes_copies) in [(110, true), (120, false)] {
+        keyspace.set_limit_bytes(copy_bytes * 100 / percent);
+        node.hub.check_memory();
+        assert_eq!(keyspace.reclaimer(0).before_change(0).is_ok(), takes_copies);
+        assert!(node.hub.is_full_as_replica() && node.hub.pressure_bytes(id(1)) > 1);
+        assert_eq!(write(&mut node, 0, &tag_of(&table, 0), KEYS), 0);
+        assert!(keyspace.counted_bytes() < copy_bytes * 105 / 100, "the writes replace each other");
+    }
 }
 
 #[test]
-fn a_node_asks_for_room_before_a_database_has_displaced_its_last_key() {
+fn a_counter_outlives_its_page_in_a_database_that_has_outgrown_the_node() {
     let mut node = node("allkeys-lru");
-    write(&mut node, 1, "job", KEYS / 4);
-    write(&mut node, 0, "page", KEYS / 2);
-    let keyspace = &node.hub.keyspace;
-    for slot in SlotSet::hash_slots().iter().skip(500) {
-        keyspace.set_replica_slot(slot, true);
+    write(&mut node, 1, "page", 100);
+    for number in 0..100 {
+        read(&mut node, 1, "page", 100 - number);
+        node.line(&format!("INCR tag{}", 99 - number));
     }
-    keyspace.set_limit_bytes(keyspace.counted_bytes() * 9 / 10);
-    keyspace.balance_roles();
-    assert!(keyspace.pressure_bytes() > 0);
+    for round in 0..300 {
+        write(&mut node, 1, &format!("job{round}:"), KEYS / 100);
+        read(&mut node, 1, &format!("job{round}:"), KEYS / 100);
+        for number in 0..100 {
+            assert!(
+                node.line(&format!("EXISTS tag{number}")).integer()
+                    >= node.line(&format!("EXISTS page{number}")).integer()
+            );
+        }
+    }
+    assert_eq!(read(&mut node, 1, "tag", 100), 0);
 }

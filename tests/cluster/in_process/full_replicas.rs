@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_table::{MembershipState, SlotTable, TableChange};
+use larder::cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
 use larder::hub::Hub;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::eviction::policy::Policy;
@@ -38,7 +38,14 @@ impl Replica {
     }
 
     fn change(&mut self, change: impl FnOnce(&mut SlotTable)) {
+        let size = self.table.size;
         change(&mut self.table);
+        if self.table.size != size {
+            // The placements of these tests are all made at the Unix time 0.
+            let clock = &self.hub.clock;
+            clock.set_wall_offset_ms(0);
+            clock.set_wall_offset_ms(-clock.wall_ms().cast_signed());
+        }
         assert!(self.ownership.install(Arc::new(self.table.clone())));
     }
 
@@ -135,4 +142,17 @@ fn a_node_that_does_not_evict_refuses_for_good() {
     let replica = Replica::new();
     replica.hub.keyspace.set_policy(Policy::NoEviction);
     assert_eq!(replica.wait_s(), None);
+}
+
+#[test]
+fn a_node_that_starts_later_knows_whether_another_is_missing_or_was_removed() {
+    for (may_return, wait_s) in [(true, LONG_WAIT_S), (false, SHORT_WAIT_S)] {
+        let mut replica = Replica::new();
+        replica.change(|table| commit(table, &TableChange::Join(Member { weight: 0, ..member(3, 7003) })));
+        replica.change(|table| commit(table, &TableChange::Leave { id: id(3), incarnation: 1, may_return }));
+        let process = NodeProcess { id: id(0), incarnation: 1 };
+        replica.ownership = SlotOwnership::new(Arc::clone(&replica.hub), process, ClusterId::default());
+        replica.change(|_| ());
+        assert_eq!(replica.wait_s(), Some(wait_s));
+    }
 }

@@ -170,7 +170,10 @@ pub fn set_target(table: &mut SlotTable, slot: u16, target: NodeId) {
     let member = table.index_of(target).expect("a member") as u16;
     let targets = vec![Assignment { start: slot, end: slot, member }];
     table.unplaced_since = Some(table.version);
-    commit(table, &TableChange::Place(Placement { targets, owners: Vec::new(), known: table.version }));
+    commit(
+        table,
+        &TableChange::Place(Placement { targets, owners: Vec::new(), known: table.version, now_ms: 0 }),
+    );
 }
 
 /// Adds a member to the in-sync members of these slots, which have one owner.

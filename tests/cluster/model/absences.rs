@@ -74,6 +74,7 @@ impl Table {
         }
         table.version = distinct.len() as u64;
         // No proposal is late here, so the versions that refuse late ones make no difference.
+        table.size = Default::default();
         table.unplaced_since = table.unplaced_since.and(Some(0));
         for range in &mut table.ranges {
             range.decided_at = 0;

@@ -159,13 +159,13 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("maxmemory", keyspace.limit_bytes());
     text.field("maxmemory_human", human(keyspace.limit_bytes()));
     text.field("maxmemory_policy", rule_effects::shown_policy(hub, context.cx.session).name());
-    text.field("mem_fragmentation_ratio", ratio(resident, hub.process.memory_headroom.accounted_bytes(used)));
+    text.field("mem_fragmentation_ratio", ratio(resident, hub.process.resident.accounted_bytes(used)));
     text.field(
         "mem_fragmentation_bytes",
-        resident as i64 - hub.process.memory_headroom.accounted_bytes(used) as i64,
+        resident as i64 - hub.process.resident.accounted_bytes(used) as i64,
     );
     text.field("mem_reusable_bytes", keyspace.reusable_bytes());
-    text.field("mem_reserved_bytes", hub.keyspace.reserved_bytes());
+    text.field("mem_ledger_clients", hub.clients_bytes());
     text.field("mem_pinned_bytes", keyspace.pinned_bytes());
     text.field("mem_not_counted_for_evict", buffers);
     text.field("mem_clients_normal", buffers);

@@ -11,6 +11,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::growth;
 use crate::data::string::{expand, find_string, store, string_length};
+use larder_base::budget::SMALL_WRITE_BYTES;
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -117,7 +118,7 @@ pub(crate) fn make_room(
     length: usize,
 ) -> Result<Option<Found>, Error> {
     let bytes = cx.data.db(key).string_growth_bytes(found, length);
-    if bytes < growth::EVICTION_MIN_BYTES {
+    if bytes < SMALL_WRITE_BYTES {
         return expand(cx, key, found);
     }
     growth::make_room(cx, key, bytes)?;

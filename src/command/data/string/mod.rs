@@ -132,7 +132,7 @@ fn read_and_write(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<bool> {
 fn write_string(reply: &mut Reply, value: StoredString<'_>) {
     match value {
         StoredString::Inline(bytes) => reply.bulk_inline(bytes),
-        StoredString::Shared(bytes) => reply.bulk_shared(bytes.clone()),
+        StoredString::Shared(bytes) => reply.bulk_stored(bytes.clone()),
         StoredString::Compressed(compressed) => write_compressed(reply, compressed),
         StoredString::Cold(cold) => write_cold(reply, cold),
     }

@@ -15,7 +15,6 @@ use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::db::StoredString;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -107,12 +106,9 @@ fn getrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.read_db(&key);
-    if let Some(StoredString::Shared(value)) = db.string(found) {
-        cx.reply.bulk_shared(value.slice(range(start, end, value.len())));
-    } else {
-        let value = string_bytes(db, Some(found));
-        cx.reply.bulk(&value[range(start, end, value.len())]);
-    }
+    // A shared range would keep the whole value alive, without being counted for it.
+    let value = string_bytes(db, Some(found));
+    cx.reply.bulk(&value[range(start, end, value.len())]);
     Ok(())
 }
 

@@ -18,8 +18,8 @@ use crate::core::session::{RunMode, Session};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, RW};
 use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Spec};
-use crate::data::growth::EVICTION_MIN_BYTES;
 use crate::dispatch::{locks, wait};
+use larder_base::budget::SMALL_WRITE_BYTES;
 use larder_config::Config;
 use larder_hub::clients::{Client, signal};
 use larder_resp::args::Args;
@@ -121,9 +121,9 @@ pub(crate) fn promote<'r>(
     }
     cx.hub.keyspace.count_blocking_reads(unfinished);
     let promoted_bytes = bytes.saturating_sub(cx.worker.growth.estimated_bytes);
-    cx.hub.process.memory_headroom.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, promoted_bytes);
+    cx.hub.process.resident.count_write(&cx.hub.keyspace, &mut cx.worker.turnover, promoted_bytes);
     // The end of the request evicts for the values, also for small ones, because no write may follow.
-    cx.worker.growth.estimated_bytes = bytes.max(EVICTION_MIN_BYTES);
+    cx.worker.growth.estimated_bytes = bytes.max(SMALL_WRITE_BYTES);
     for key in &keys {
         cx.data.db(key).promote(key, now_ms, reads).map_err(|_| NO_ANSWER)?;
     }

@@ -145,6 +145,7 @@ impl Applier {
                 records.extend_from_slice(change);
                 changes += 1;
             }
+            self.hub.process.resident.count_incoming(keyspace, records.len());
             let is_short = !is_split && changes <= RECORDS_PER_STEP;
             let now_ms = self.hub.clock.wall_ms();
             if is_short && incoming.apply_at_once(keyspace, &records, now_ms).map_err(BatchError::Apply)? {

@@ -45,8 +45,6 @@ const CREDIT_BYTES: usize = 4 * 1024 * 1024;
 const QUEUE_MAX: usize = 1024;
 /// Longest atomic batch: a value of the largest size, and the changes around it.
 const ATOMIC_BATCH_MAX_BYTES: usize = 1 << 30;
-/// Time after the last change of a primary in which this node asks it for free memory.
-const PRESSURE_MS: u64 = 500;
 /// Time between two requests for free memory.
 const PRESSURE_PERIOD_MS: u64 = 50;
 /// Bytes of lost keys that are reported at a time. The copies of slots with further ones end.
@@ -115,8 +113,6 @@ struct Copies {
     missing: Vec<LostKey>,
     /// Number of the first of these keys within the stream, from 0.
     first_missing: u64,
-    /// End of the requests for free memory, on the monotonic clock.
-    pressure_until_ns: u64,
 }
 
 /// Reason to end a stream; `None` if this node has lost keys.
@@ -405,7 +401,7 @@ impl ReplicaReceiver {
         let batch_max = self.rpc.pool().threads().count();
         let mut idle_ms = 0;
         let mut pressure_bytes = 0;
-        let mut is_full = self.hub.keyspace.is_full_as_replica();
+        let mut is_full = self.hub.is_full_as_replica();
         loop {
             // The primary of a full replica sends no changes, and must learn all the same when there is room again.
             let wait_ms = if pressure_bytes > 0 || is_full { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
@@ -441,9 +437,8 @@ impl ReplicaReceiver {
                     self.rpc.pool().peer_errors().record(error, peer);
                 }
             }
-            let is_growing = self.hub.clock.mono_ns() < copies.pressure_until_ns;
-            pressure_bytes = if is_growing { self.hub.keyspace.pressure_bytes() } else { 0 };
-            is_full = self.hub.keyspace.is_full_as_replica();
+            pressure_bytes = self.hub.pressure_bytes(from);
+            is_full = self.hub.is_full_as_replica();
             let is_refused = result.is_err();
             let response = RpcRequest::Applied {
                 stream,
@@ -558,9 +553,6 @@ impl ReplicaReceiver {
         // A response may be lost, so lost keys are repeated until the primary confirms that it knows them.
         let known = message.known_missing.saturating_sub(copies.first_missing) as usize;
         copies.first_missing += copies.missing.drain(..known.min(copies.missing.len())).count() as u64;
-        if !message.payload.is_empty() {
-            copies.pressure_until_ns = self.hub.clock.mono_ns() + PRESSURE_MS * 1_000_000;
-        }
         let received_ms = self.hub.clock.wall_ms();
         for part in changesets::parts(&message.payload) {
             let ChangesetPart { shard, ends_batch, number, changes } =

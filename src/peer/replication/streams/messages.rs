@@ -120,7 +120,7 @@ impl ReplicaStreams {
         if self.open_stream(from) != Some(*number) {
             return;
         }
-        self.hub.keyspace.add_pressure(*pressure_bytes);
+        self.hub.keyspace.ledger.add_pressure(*pressure_bytes);
         // The lock is free between the steps below, and `repair` may wait long for a shard. A later stream may open in that
         // time. It numbers its messages from 0 again, so this response would acknowledge messages that have not arrived.
         let known = self.with_stream(from, |(stream, ..)| {

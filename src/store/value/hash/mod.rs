@@ -14,6 +14,7 @@ use super::listpack::{Element, Pack, PackBuf, PackOffset};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::element_hash;
+use crate::value::relocator::{Paused, Relocator};
 use larder_base::num::IntegerText;
 use larder_base::rng::Rng;
 
@@ -256,6 +257,18 @@ impl Hash {
             name.with_bytes(|name| value.with_bytes(|value| table.set(name, value, 0, |_| expires_at_ms)));
         });
         *self = Self::Table(table);
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        match self {
+            Self::Packed(buf) | Self::WithTtl(buf) => buf.relocate(relocator),
+            Self::Table(table) => {
+                relocator.boxed(table, Box::default);
+                table.relocate(relocator)?;
+            }
+        }
+        Ok(())
     }
 }
 

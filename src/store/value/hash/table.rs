@@ -17,11 +17,16 @@ use std::collections::BTreeSet;
 use crate::memory::size_class::size_class;
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::{ElementTable, element_hash};
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::small_bytes::SmallBytes;
 use larder_base::rng::Rng;
 
 /// Memory per expiration time in a `BTreeSet` whose nodes are two thirds full, as usual.
 const EXPIRY_NODE_BYTES: usize = 28;
+/// The size classes of the leaves and the inner nodes of that set.
+const EXPIRY_NODE_SIZES: [usize; 2] = [192, 320];
+/// Expiration times that move to new memory together.
+const RELOCATED_EXPIRIES_MAX: usize = 512;
 /// Random fields to try before a linear search for one that has not expired.
 const RANDOM_TRIES: usize = 64;
 const EXPIRY_WIDTH: usize = size_of::<u64>();
@@ -152,6 +157,33 @@ impl FieldExpiries {
     fn heap_bytes(&self) -> usize {
         let tree = size_class(size_of::<BTreeSet<(u64, u64)>>());
         self.0.as_ref().map_or(0, |times| tree + times.len() * EXPIRY_NODE_BYTES)
+    }
+
+    /// A `BTreeSet` hides its nodes. But the removal of a run of times frees most of theirs, and its insertion allocates new ones.
+    fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        let Some(times) = &mut self.0 else { return Ok(()) };
+        relocator.boxed(times, Box::default);
+        let mut from = (relocator.resume(), relocator.resume());
+        while EXPIRY_NODE_SIZES.into_iter().any(|bytes| relocator.selects(bytes)) {
+            relocator.add_work(times.len().min(RELOCATED_EXPIRIES_MAX) * EXPIRY_NODE_BYTES);
+            if times.len() <= RELOCATED_EXPIRIES_MAX {
+                **times = BTreeSet::clone(times);
+                break;
+            }
+            let mut rest = times.range(from..).copied();
+            let run: Vec<_> = rest.by_ref().take(RELOCATED_EXPIRIES_MAX).collect();
+            let next = rest.next();
+            for time in &run {
+                times.remove(time);
+            }
+            times.extend(run);
+            let Some(next) = next else { break };
+            if relocator.is_exhausted() {
+                return Err(relocator.pause(&[next.0, next.1]));
+            }
+            from = next;
+        }
+        Ok(())
     }
 }
 
@@ -308,6 +340,14 @@ impl FieldTable {
             if !field.is_expired(now_ms) {
                 emit(field);
             }
+        })
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.each(2, |relocator, part| match part {
+            0 => self.records.relocate(relocator, |record, relocator| record.0.relocate(relocator)),
+            _ => self.expiries.relocate(relocator),
         })
     }
 

@@ -7,6 +7,7 @@
 
 use crate::cpu;
 use crate::memory::size_class::size_class;
+use crate::value::relocator::{Paused, Relocator};
 
 /// Most elements of a bucket: positions take nine bits, and `VACANT` reserves one value.
 pub const BUCKET_MAX: usize = 511;
@@ -201,6 +202,16 @@ impl<T> TableBucket<T> {
             at = (at + 1) & mask;
         }
         self.index[hole] = VACANT;
+    }
+
+    /// Moves the allocations to new memory. `visit` moves those of an element.
+    pub(super) fn relocate(
+        &mut self,
+        relocator: &mut Relocator<'_>,
+        visit: impl Fn(&mut T, &mut Relocator<'_>) + Copy,
+    ) -> Result<(), Paused> {
+        relocator.slice(&mut self.index);
+        relocator.items(&mut self.items, visit)
     }
 
     /// Checks that the index finds every element.

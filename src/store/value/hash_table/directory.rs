@@ -9,6 +9,7 @@
 use crate::cpu;
 use crate::memory::size_class::size_class;
 use crate::value::hash_table::bucket::{BUCKET_MAX, TableBucket};
+use crate::value::relocator::{Paused, Relocator};
 use larder_base::rng::Rng;
 
 /// Two neighbours merge if they hold at most this many elements together.
@@ -376,6 +377,23 @@ impl<T> TableDirectory<T> {
         let depth = self.depth;
         let deepest = |bucket: &&TableBucket<T>| u32::from(bucket.depth) == depth;
         self.deepest_buckets = self.pages.iter().flatten().filter(deepest).count();
+    }
+
+    /// Moves the allocations to new memory. `visit` moves those of an element.
+    pub(super) fn relocate(
+        &mut self,
+        relocator: &mut Relocator<'_>,
+        visit: impl Fn(&mut T, &mut Relocator<'_>) + Copy,
+    ) -> Result<(), Paused> {
+        relocator.vec(&mut self.pages);
+        relocator.vec(&mut self.directory);
+        relocator.each(self.pages.len() + 1, |relocator, number| {
+            let Some(page) = self.pages.get_mut(number) else {
+                return relocator.items(&mut self.overflow, visit);
+            };
+            relocator.vec(page);
+            relocator.each(page.len(), |relocator, at| page[at].relocate(relocator, visit))
+        })
     }
 
     /// Recounts all sums and checks the directory.

@@ -19,6 +19,7 @@ use crate::memory::size_class::size_class;
 pub use crate::value::hash_table::bucket::BUCKET_MAX;
 use crate::value::hash_table::bucket::TableBucket;
 use crate::value::hash_table::directory::TableDirectory;
+use crate::value::relocator::{Paused, Relocator};
 use larder_base::rng::Rng;
 
 /// Bits of the hash in the cursor of a scan. Clients get it with further bits, which must fit into a double.
@@ -212,6 +213,17 @@ impl<T> ElementTable<T> {
             None => Some(&self.single),
             Some(directory) => directory.bucket_of(hash),
         }
+    }
+
+    /// Moves the allocations to new memory. `visit` moves those of an element.
+    pub(crate) fn relocate(
+        &mut self,
+        relocator: &mut Relocator<'_>,
+        visit: impl Fn(&mut T, &mut Relocator<'_>) + Copy,
+    ) -> Result<(), Paused> {
+        let Some(directory) = &mut self.directory else { return self.single.relocate(relocator, visit) };
+        relocator.boxed(directory, || Box::new(TableDirectory::of(TableBucket::new(0, 0))));
+        directory.relocate(relocator, visit)
     }
 
     /// Recounts all sums.

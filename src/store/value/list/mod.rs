@@ -9,6 +9,7 @@
 use crate::cpu;
 use crate::value::list::quicklist::{QuickList, QuickListIter};
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf};
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::{Collection, PackedEncoding, Thresholds, ValueType};
 
 /// Byte limit of a chunk if `list-max-listpack-size` counts elements.
@@ -309,6 +310,18 @@ impl List {
         {
             *self = Self::Packed(buf);
         }
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        match self {
+            Self::Packed(buf) => buf.relocate(relocator),
+            Self::Chunks(quicklist) => {
+                relocator.boxed(quicklist, Box::default);
+                quicklist.relocate(relocator)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::cpu;
 use crate::memory::size_class::size_class;
+use crate::value::relocator::Relocator;
 use larder_base::num::parse_i64;
 
 /// Longest encoding before the content of an element: one byte and an 8-byte integer.
@@ -609,5 +610,10 @@ impl PackBuf {
             let count = usize::from(count).saturating_add_signed(change).min(usize::from(COUNT_UNKNOWN));
             [*low, *high] = (count as u16).to_le_bytes();
         }
+    }
+
+    /// Moves the bytes to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) {
+        relocator.vec(&mut self.bytes);
     }
 }

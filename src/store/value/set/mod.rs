@@ -13,6 +13,7 @@ use crate::cpu;
 use crate::memory::size_class::size_class;
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::{ElementTable, element_hash};
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::small_bytes::SmallBytes;
 use larder_base::num::{IntegerText, parse_i64};
 use larder_base::rng::Rng;
@@ -276,6 +277,19 @@ impl Set {
         if self.as_ref().iter().all(|element| element.as_int().is_some_and(|value| ints.insert(value))) {
             *self = Self::Ints(ints);
         }
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        match self {
+            Self::Ints(ints) => ints.relocate(relocator),
+            Self::Packed(buf) => buf.relocate(relocator),
+            Self::Table(members) => {
+                relocator.boxed(members, Box::default);
+                members.table.relocate(relocator, SmallBytes::relocate)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@
 
 use crate::memory::size_class::size_class;
 use crate::value::dirty_elements::DirtyElements;
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::stream::entries::StreamEntries;
 use crate::value::stream::id::StreamId;
 use crate::value::stream::id_map::IdMap;
@@ -365,6 +366,21 @@ impl ConsumerGroup {
         self.dirty_elements.mark_id(id);
         self.edit_index(nack.consumer, |index| index.remove(id));
         true
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.vec(&mut self.consumers);
+        relocator.vec(&mut self.vacant);
+        relocator.vec(&mut self.by_name);
+        relocator.each(1 + self.consumers.len(), |relocator, part| {
+            if part == 0 {
+                return self.pending.relocate(relocator, |_, _| {});
+            }
+            let Some(consumer) = &mut self.consumers[part - 1] else { return Ok(()) };
+            relocator.slice(&mut consumer.name);
+            consumer.pending.relocate(relocator, |_, _| {})
+        })
     }
 
     #[cfg(test)]

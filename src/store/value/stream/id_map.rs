@@ -7,6 +7,7 @@
 //! at most two chunks, and sometimes the handles of the chunks on the nearer side.
 
 use crate::memory::size_class::size_class;
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::stream::id::StreamId;
 use std::collections::VecDeque;
 use std::fmt;
@@ -296,6 +297,18 @@ impl<V> IdMap<V> {
         let elements = self.chunks.remove(chunk)?;
         self.chunks_bytes -= chunk_bytes(&elements);
         Some(elements)
+    }
+
+    /// Moves the allocations to new memory. `visit` moves those of an element.
+    pub(crate) fn relocate(
+        &mut self,
+        relocator: &mut Relocator<'_>,
+        visit: impl Fn(&mut V, &mut Relocator<'_>),
+    ) -> Result<(), Paused> {
+        relocator.deque(&mut self.chunks);
+        relocator.each(self.chunks.len(), |relocator, at| {
+            relocator.items(&mut self.chunks[at], |(_, value), relocator| visit(value, relocator))
+        })
     }
 
     /// Recounts all sums and checks the order.

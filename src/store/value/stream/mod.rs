@@ -33,6 +33,8 @@ pub use id::{ID_BYTES, IdText, StreamId};
 pub use trim::{Trim, TrimStrategy};
 
 use crate::memory::size_class::size_class;
+use crate::value::listpack::PackBuf;
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::{Collection, PackedEncoding, ValueType};
 use std::fmt;
 
@@ -222,6 +224,20 @@ impl Stream {
             key
         });
         radix_nodes(keys) * total / sampled
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.vec(&mut self.groups);
+        relocator.each(1 + self.groups.len(), |relocator, part| {
+            if part == 0 {
+                return self.entries.nodes.relocate(relocator, PackBuf::relocate);
+            }
+            let (name, group) = &mut self.groups[part - 1];
+            relocator.slice(name);
+            relocator.boxed(group, || Box::new(ConsumerGroup::new(StreamId::MIN, None)));
+            group.relocate(relocator)
+        })
     }
 
     /// Recounts all sums and checks the order.

@@ -20,6 +20,7 @@ use super::{Collection, PackedEncoding, Thresholds, ValueType};
 use crate::memory::size_class::size_class;
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::element_hash;
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::small_bytes::SmallBytes;
 use crate::value::zset::large::LargeSortedSet;
 use crate::value::zset::packed::{insert_packed, is_sorted_set, score_of, with_score};
@@ -212,6 +213,18 @@ impl SortedSet {
             }
         }
         count
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        match self {
+            Self::Packed(buf) => buf.relocate(relocator),
+            Self::Large(large) => {
+                relocator.boxed(large, Box::default);
+                large.relocate(relocator)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -15,6 +15,7 @@ use crate::cpu;
 use crate::memory::size_class::size_class;
 use crate::value::list::quicklist::edit::ListTrackers;
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
+use crate::value::relocator::{Paused, Relocator};
 use std::collections::VecDeque;
 
 /// Most bytes that an element needs in addition to its text.
@@ -480,6 +481,15 @@ impl QuickList {
             self.pack_bytes = self.pack_bytes - size_class(before) + size_class(after);
         }
         Some(result)
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.deque(&mut self.chunks);
+        relocator.each(self.chunks.len(), |relocator, at| {
+            self.chunks[at].pack.relocate(relocator);
+            Ok(())
+        })
     }
 
     /// Recounts all sums and validates every pack.

@@ -9,6 +9,7 @@
 
 use crate::cpu;
 use crate::memory::size_class::size_class;
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::small_bytes::SmallBytes;
 
 /// Members per page: 32 KiB.
@@ -233,6 +234,14 @@ impl MemberPool {
             self.set_link(behind, before, last);
         }
         self.vacant -= 1;
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.vec(&mut self.pages);
+        relocator.each(self.pages.len(), |relocator, at| {
+            relocator.items(&mut self.pages[at], |member, relocator| member.text.relocate(relocator))
+        })
     }
 
     /// Recounts all sums and checks the list of vacant slots.

@@ -11,6 +11,7 @@ mod member_pool;
 
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::{ElementTable, element_hash};
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::small_bytes::SmallBytes;
 
 use crate::value::zset::large::btree::ScoreTree;
@@ -167,6 +168,15 @@ impl LargeSortedSet {
     pub fn scan(&self, cursor: u64, count: usize, mut emit: impl FnMut(&[u8], f64)) -> u64 {
         let hasher = |id: &u32| element_hash(self.members.text(*id));
         self.index.scan(cursor, count, hasher, |id| emit(self.members.text(*id), self.members.score(*id)))
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.each(3, |relocator, part| match part {
+            0 => self.members.relocate(relocator),
+            1 => self.index.relocate(relocator, |_, _| {}),
+            _ => self.tree.relocate(relocator),
+        })
     }
 
     #[cfg(test)]

@@ -16,6 +16,7 @@ mod leaf;
 
 use crate::cpu;
 use crate::memory::size_class::size_class;
+use crate::value::relocator::{Paused, Relocator};
 use crate::value::zset::large::btree::inner::{INNER_MIN, Inner};
 use crate::value::zset::large::btree::leaf::{LEAF_MIN, Leaf};
 use crate::value::zset::large::member_pool::MemberPool;
@@ -230,6 +231,19 @@ impl ScoreTreeNode {
             }
         }
     }
+
+    /// Moves the subtree to new memory.
+    fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        match self {
+            Self::Empty => {}
+            Self::Leaf(leaf) => relocator.boxed(leaf, Leaf::boxed),
+            Self::Inner(inner) => {
+                relocator.boxed(inner, Inner::boxed);
+                relocator.each(inner.len(), |relocator, at| inner.children[at].relocate(relocator))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl ScoreTree {
@@ -393,6 +407,11 @@ impl ScoreTree {
                 }
             }
         }
+    }
+
+    /// Moves the allocations to new memory.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        self.root.relocate(relocator)
     }
 
     #[cfg(test)]

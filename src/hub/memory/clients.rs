@@ -1,0 +1,146 @@
+//! The memory of all clients together (`maxmemory-clients`).
+//!
+//! A connection reports its size whenever it waits with a buffer, and the workers' periodic checks report the rest. The timer
+//! reports what clients share: cached scripts and tracked keys. Those have bounds of their own.
+//!
+//! Large requests and the replies of reads ask first, and wait in a shortage ([`admission`](super::admission)). Other memory cannot
+//! wait. If it takes the sum beyond its bound, clients are evicted: first those that have not authenticated, then the largest ones.
+//!
+//! The eviction of a link from a gateway would fail the requests of all its clients. So the replies of all links together
+//! are limited before they are built, and links are spared until they alone exceed the limit by half.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::Hub;
+use crate::clients::{Client, flag};
+use crate::events::action::Cause;
+use larder_base::budget::{Budget, UNLIMITED};
+use larder_config::Config;
+use larder_config::buffer_limits::ClientsLimit;
+
+/// The present bounds for clients, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientBounds {
+    /// For the sum.
+    max: i64,
+    /// What they may still take without waiting; negative in a shortage.
+    pub room: i64,
+    /// For one request or reply.
+    pub request_max: i64,
+}
+
+impl Hub {
+    /// The memory of clients, held requests and Lua in the ledger.
+    pub fn clients_bytes(&self) -> u64 {
+        let budget = self.keyspace.ledger.budget();
+        (budget.clients + budget.turn).cast_unsigned()
+    }
+
+    /// The present bounds for clients.
+    pub fn client_bounds(&self, config: &Config) -> ClientBounds {
+        let clients = self.clients.memory.bytes().cast_signed();
+        if config.maxmemory_clients == ClientsLimit::Auto {
+            // Lua has its own bound, and no client is evicted for it.
+            let budget = Budget { clients, ..self.keyspace.ledger.budget() };
+            return ClientBounds {
+                max: budget.clients_max(),
+                room: budget.room_for_clients(),
+                request_max: budget.request_max(),
+            };
+        }
+        let max = Budget::of(config.clients_limit_bytes()).limit;
+        ClientBounds { max, room: max / 2 - clients, request_max: max }
+    }
+
+    /// The most memory for the replies of a client that has not asked first; 0 for no limit.
+    #[inline]
+    pub fn reply_limit_bytes(&self, config: &Config) -> usize {
+        let bytes = config.clients_limit_bytes() as usize;
+        if bytes == 0 || config.maxmemory_clients != ClientsLimit::Auto {
+            return bytes;
+        }
+        self.clients.memory.free_bytes.load(Relaxed).max(bytes / 2)
+    }
+
+    /// As [`Self::reply_limit_bytes`], for the gateway and its links, which subtract the replies that they have.
+    #[inline]
+    pub fn forwarded_limit_bytes(&self, config: &Config) -> usize {
+        self.reply_limit_bytes(config).max(config.clients_limit_bytes() as usize)
+    }
+
+    /// Updates a client's share of the sum, which may evict it or others. Returns whether it has a share.
+    pub fn count_client_memory(&self, client: &Client, config: &Config) -> bool {
+        let before = client.counted_bytes();
+        let bytes = self.clients.memory.count(client);
+        if bytes != before {
+            self.balance_clients(config);
+        }
+        bytes != 0
+    }
+
+    /// Publishes the sum, evicts clients if it exceeds its bound, and wakes those that have waited for memory.
+    pub(super) fn balance_clients(&self, config: &Config) {
+        let memory = &self.clients.memory;
+        memory.lent_values.find_orphans();
+        let bounds = self.client_bounds(config);
+        let bytes = memory.bytes().cast_signed();
+        self.keyspace.ledger.set_clients(bytes + memory.lua_bytes.load(Relaxed).cast_signed());
+        memory.free_bytes.store(
+            (bounds.room + self.keyspace.ledger.budget().margin() / 2).clamp(0, UNLIMITED) as usize,
+            Relaxed,
+        );
+        if bytes > bounds.max {
+            self.evict_largest(bounds.max);
+        }
+        self.process.admissions.wake(bounds.room);
+    }
+
+    #[cold]
+    fn evict_largest(&self, max_bytes: i64) {
+        let memory = &self.clients.memory;
+        let Some(_alone) = memory.eviction.try_lock() else { return };
+        let mut clients = self.clients.list();
+        let links = clients.iter().filter(|client| client.is_shared_link());
+        let link_bytes = links.map(|link| memory.freed_by(link)).sum::<i64>();
+        let mut excess_bytes = memory.bytes().cast_signed() - max_bytes;
+        if link_bytes <= max_bytes + max_bytes / 2 {
+            clients.retain(|client| !client.is_shared_link());
+            excess_bytes -= link_bytes;
+        }
+        if self.evict_clients(clients, excess_bytes) {
+            memory.awaits_victims.store(true, Relaxed);
+        }
+    }
+
+    /// Evicts some of the candidates, so that `bytes` are freed. Returns whether there was a victim.
+    pub(super) fn evict_clients(&self, mut candidates: Vec<Arc<Client>>, bytes: i64) -> bool {
+        let memory = &self.clients.memory;
+        // Earlier victims count until their buffers are freed, but need no successors.
+        let mut bytes =
+            bytes - self.clients.killed().iter().map(|client| memory.freed_by(client)).sum::<i64>();
+        candidates.retain(|client| bytes > 0 && memory.freed_by(client) > 0);
+        candidates
+            .sort_by_cached_key(|client| Reverse((client.has(flag::STRANGER), memory.freed_by(client))));
+        for client in &candidates {
+            if bytes > 0 {
+                bytes -= memory.freed_by(client);
+                self.evict_client(client, client.memory_bytes());
+            }
+        }
+        !candidates.is_empty()
+    }
+
+    /// Disconnects a client with this many bytes because of `maxmemory-clients`, and logs it.
+    pub fn evict_client(&self, client: &Client, bytes: usize) {
+        self.count_client_eviction(client, bytes);
+        client.kill();
+    }
+
+    /// As [`Self::evict_client`], for a connection that closes itself.
+    pub fn count_client_eviction(&self, client: &Client, bytes: usize) {
+        self.record_cut_off(client, Cause::ClientsMemory, bytes);
+        self.clients.memory.evicted.fetch_add(1, Relaxed);
+    }
+}

@@ -1,0 +1,170 @@
+//! The ledger: the accounts of a server's memory, which all threads share. [`Budget`] has the rules.
+//!
+//! The accounts are separate atomics. A race may misjudge one step of eviction, which the next write or tick corrects.
+
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use larder_base::budget::{Budget, Situation, UNLIMITED};
+use larder_base::limits::READ_BYTES;
+
+/// Memory usage of the store in bytes. Writers change it, so it has its cache line for itself.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub(crate) struct Totals {
+    /// Resident memory, including free cells.
+    pub(crate) used: AtomicI64,
+    pub(crate) reusable: AtomicI64,
+}
+
+/// The accounts, in bytes. Those without a comment are the fields of [`Budget`].
+#[derive(Debug, Default)]
+pub struct Ledger {
+    pub(crate) totals: Totals,
+    limit: AtomicI64,
+    level: AtomicI64,
+    copies: AtomicI64,
+    /// The keys of slots that are neither owned nor replicated.
+    stray: AtomicI64,
+    clients: AtomicI64,
+    turn: AtomicI64,
+    /// Free cells that count as available under any limit, because they are not worth defragmenting.
+    free_cells_min: i64,
+    /// The largest debt that another node has reported since the last tick.
+    pressure: AtomicI64,
+    /// Maintenance still evicts this much, but not below `drain_goal`.
+    drain: AtomicI64,
+    drain_goal: AtomicI64,
+}
+
+impl Ledger {
+    pub(crate) fn new(free_cells_min: usize) -> Self {
+        Self { free_cells_min: free_cells_min as i64, ..Self::default() }
+    }
+
+    /// The present state of all accounts.
+    #[inline]
+    pub fn budget(&self) -> Budget {
+        Budget {
+            limit: self.limit.load(Relaxed),
+            level: self.level.load(Relaxed),
+            data: self.data_bytes(),
+            copies: self.copies.load(Relaxed),
+            leaving: self.stray.load(Relaxed)
+                + (self.totals.reusable.load(Relaxed) - self.free_cells_max()).max(0),
+            clients: self.clients.load(Relaxed),
+            turn: self.turn.load(Relaxed),
+        }
+    }
+
+    /// `maxmemory`; 0 means no limit.
+    #[inline]
+    pub(crate) fn limit_bytes(&self) -> u64 {
+        (self.limit.load(Relaxed) % UNLIMITED).cast_unsigned()
+    }
+
+    pub(crate) fn set_limit_bytes(&self, limit_bytes: u64) {
+        let limit = Budget::of(limit_bytes).limit;
+        self.limit.store(limit, Relaxed);
+        self.level.store(limit, Relaxed);
+        self.drain.store(0, Relaxed);
+    }
+
+    /// See [`Budget::data`].
+    #[inline]
+    pub(crate) fn data_bytes(&self) -> i64 {
+        self.totals.used.load(Relaxed) - self.totals.reusable.load(Relaxed).min(self.free_cells_max())
+    }
+
+    #[inline]
+    fn free_cells_max(&self) -> i64 {
+        let limit = self.limit.load(Relaxed);
+        Budget { limit, ..Budget::default() }.free_cells_max().max(self.free_cells_min)
+    }
+
+    /// Whether there are more free cells than count as available.
+    #[inline]
+    pub(crate) fn is_fragmented(&self) -> bool {
+        self.totals.reusable.load(Relaxed) > self.free_cells_max()
+    }
+
+    /// Whether a small write may have to evict first. Otherwise this costs three atomic loads.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        let level = self.level.load(Relaxed) - self.turn.load(Relaxed);
+        self.totals.used.load(Relaxed) > level && self.data_bytes() > level
+    }
+
+    /// Counts data that belongs to no shard.
+    pub(crate) fn add_data(&self, bytes: i64) {
+        self.totals.used.fetch_add(bytes, Relaxed);
+    }
+
+    /// Sets [`Budget::clients`].
+    pub fn set_clients(&self, bytes: i64) {
+        // Each write reads this cache line, so it is left alone for small changes.
+        if self.clients.load(Relaxed).abs_diff(bytes) >= READ_BYTES as u64 {
+            self.clients.store(bytes, Relaxed);
+        }
+    }
+
+    /// Sets [`Budget::turn`].
+    pub fn set_turn(&self, bytes: i64) {
+        self.turn.store(bytes, Relaxed);
+    }
+
+    /// Sets [`Budget::copies`].
+    pub fn set_copies(&self, bytes: i64) {
+        self.copies.store(bytes, Relaxed);
+    }
+
+    /// Sets the part of [`Budget::leaving`] that is in keys.
+    pub fn set_stray(&self, bytes: i64) {
+        self.stray.store(bytes, Relaxed);
+    }
+
+    /// Keeps the writes of clients from evicting for the bytes of a load.
+    pub(crate) fn lend(&self, bytes: i64) {
+        self.level.fetch_max(self.budget().level_after_load(bytes), Relaxed);
+    }
+
+    /// Records this node's [debt](Budget::debt) at another node. The data stops growing until a tick has passed without one.
+    pub fn add_pressure(&self, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
+        let data = self.data_bytes();
+        if self.pressure.fetch_max(i64::try_from(bytes).unwrap_or(data).min(data), Relaxed) == 0 {
+            self.level.fetch_min(data, Relaxed);
+        }
+    }
+
+    /// Applies [`Budget::adjust`] to the `budget` that the situation was derived from. Call it from one thread, ten times a second.
+    pub fn tick(&self, budget: Budget, situation: Situation) {
+        let adjustment = budget.adjust(situation, self.pressure.swap(0, Relaxed));
+        // A new limit or a load may have changed the level in between, and is more recent.
+        if self.level.compare_exchange(budget.level, adjustment.level, Relaxed, Relaxed).is_ok() {
+            self.drain_goal.store(budget.data - adjustment.drain, Relaxed);
+            self.drain.store(adjustment.drain, Relaxed);
+        }
+    }
+
+    /// The bytes that maintenance should free now; 0 or less for none.
+    pub(crate) fn due_bytes(&self) -> i64 {
+        let budget = self.budget();
+        // The growth of copies is drained by the timer, which knows whose debt it is.
+        let max = if budget.copies == 0 { budget.level.min(budget.data_max()) } else { budget.data_max() };
+        let drain = self.drain.load(Relaxed).min(budget.data - self.drain_goal.load(Relaxed));
+        drain.max(budget.data - max)
+    }
+
+    /// Records that maintenance has freed memory, which writes must not fill again.
+    pub(crate) fn record_drained(&self, bytes: i64) {
+        let drained = bytes.min(self.drain.load(Relaxed));
+        if drained > 0 {
+            self.drain.fetch_sub(drained, Relaxed);
+            let level = self.level.load(Relaxed) - drained;
+            self.level.fetch_min(level.max(self.drain_goal.load(Relaxed)), Relaxed);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Frees memory for those who take it from the [ledger](super::ledger). It first compresses, then spills, and then evicts.
+//!
+//! The work of each call is bounded by the bytes that it is for. If that bound is reached first, the taker proceeds, and later
+//! writes and maintenance free the rest. The caller of each method must hold no lock.
+
+use std::sync::atomic::Ordering;
+
+use crate::keyspace::guard::ShardGuard;
+use crate::keyspace::rounds::VictimSearch;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory, UNPUBLISHED_BYTES_MAX};
+use larder_base::budget::{SMALL_WRITE_BYTES, UNLIMITED};
+
+/// Slices of eviction that every write may run, and the bytes of a write that allow one more.
+const SLICES_MIN: usize = 8;
+const SLICE_BYTES: usize = 256;
+/// Victims are evicted in batches, so that their cache misses overlap. A batch has at most the limit divided by this.
+const BATCH_DIVISOR: i64 = 8192;
+/// The multiplier of Fibonacci hashing.
+const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
+
+/// The slices that a write of this size may run.
+pub(crate) fn slices_for(wanted_bytes: usize) -> usize {
+    SLICES_MIN + wanted_bytes / SLICE_BYTES
+}
+
+fn signed(bytes: usize) -> i64 {
+    bytes.min(UNLIMITED as usize) as i64
+}
+
+/// Frees memory; see the module.
+#[derive(Clone, Copy, Debug)]
+pub struct Reclaimer<'a> {
+    keyspace: &'a Keyspace,
+    shard: usize,
+}
+
+impl Keyspace {
+    /// The reclaimer for a write to `shard`, where the search for victims begins.
+    #[inline]
+    pub fn reclaimer(&self, shard: usize) -> Reclaimer<'_> {
+        Reclaimer { keyspace: self, shard }
+    }
+}
+
+impl<'a> Reclaimer<'a> {
+    /// Makes room for a client's write that will add about `wanted_bytes`.
+    ///
+    /// # Errors
+    /// No entry may be evicted, or none of the write's own database if that has outgrown a cluster node.
+    pub fn before_write(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        let Self { keyspace, shard } = self;
+        if shard >= keyspace.shard_map().hash_shards() {
+            keyspace.shrink_database(shard, slices_for(wanted_bytes))?;
+        }
+        let wanted = signed(wanted_bytes);
+        let goal = keyspace.ledger.budget().goal_before_write(wanted);
+        if self.down_to(goal, wanted_bytes, |victim| Some(keyspace.lock(victim))).is_ok() {
+            return Ok(());
+        }
+        // As in Redis, `noeviction` refuses only the write after the one that passes the limit.
+        let wanted = if keyspace.evicts() { wanted } else { 0 };
+        let is_admitted = keyspace.ledger.budget().admits_without_victim(wanted, keyspace.evicts_any_key());
+        if is_admitted { Ok(()) } else { Err(OutOfMemory) }
+    }
+
+    /// Frees what a request has added without asking first. If no key may be evicted, the next write gets the error.
+    pub fn after_write(self, added_bytes: usize) {
+        let budget = self.keyspace.ledger.budget();
+        let added = signed(added_bytes);
+        let lock = |victim| Some(self.keyspace.lock(victim));
+        let _ = self.down_to(budget.goal_after_write(added), added.min(budget.limit) as usize, lock);
+    }
+
+    /// Brings the ledger below the ceiling after the client with the turn has grown.
+    ///
+    /// # Errors
+    /// No entry may be evicted.
+    pub fn for_turn(self) -> Result<(), OutOfMemory> {
+        let budget = self.keyspace.ledger.budget();
+        let wanted = (budget.data - budget.data_max()).min(budget.turn).clamp(0, budget.limit);
+        self.down_to(budget.data_max(), wanted as usize, |victim| self.try_lock(victim)).map(drop)
+    }
+
+    /// Makes room for a change that no client waits for. It evicts only when the overdraft is used up.
+    ///
+    /// # Errors
+    /// It is, and no entry may be evicted.
+    pub fn before_change(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        let budget = self.keyspace.ledger.budget();
+        let wanted = if self.keyspace.evicts() { signed(wanted_bytes) } else { 0 };
+        let goal = budget.limit + budget.overdraft() - wanted;
+        self.down_to(goal, wanted_bytes, |victim| self.try_lock(victim)).map(drop)
+    }
+
+    /// As [`Self::before_change`], for keys that arrive in bulk. Until the timer drains them, no write evicts for them either.
+    ///
+    /// # Errors
+    /// As [`Self::before_change`].
+    pub fn before_load(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        self.before_change(wanted_bytes)?;
+        if self.keyspace.evicts() {
+            self.keyspace.ledger.lend(signed(wanted_bytes));
+        }
+        Ok(())
+    }
+
+    /// The step of maintenance. Returns whether work may remain.
+    pub(crate) fn drain(self) -> bool {
+        let keyspace = self.keyspace;
+        let due_bytes = keyspace.ledger.due_bytes();
+        if due_bytes <= 0 || !keyspace.evicts() || keyspace.needs_training(0) {
+            return false;
+        }
+        let goal = keyspace.ledger.data_bytes() - due_bytes.min(keyspace.spillable_bytes());
+        let freed = self.down_to(goal, 0, |victim| self.try_lock(victim));
+        freed.map(|bytes| keyspace.ledger.record_drained(bytes)).is_ok()
+    }
+
+    /// Background work skips the shards that a long command has locked.
+    fn try_lock(self, shard: usize) -> Option<ShardGuard<'a>> {
+        self.keyspace.try_lock_for(shard, BACKGROUND_LOCK_WAIT)
+    }
+
+    /// Reduces the data to `goal` for a taker of `wanted_bytes`, and returns the bytes of the victims. `lock` returns `None` for a
+    /// busy shard.
+    pub(crate) fn down_to(
+        self,
+        goal: i64,
+        wanted_bytes: usize,
+        lock: impl Fn(usize) -> Option<ShardGuard<'a>>,
+    ) -> Result<i64, OutOfMemory> {
+        let Self { keyspace, shard } = self;
+        let excess_bytes = || keyspace.ledger.data_bytes() - goal;
+        if excess_bytes() <= 0 {
+            return Ok(0);
+        }
+        let limit = keyspace.ledger.budget().limit;
+        if signed(wanted_bytes) > limit {
+            return Err(OutOfMemory);
+        }
+        let slices = slices_for(wanted_bytes);
+        if keyspace.compression.spares_keys() && keyspace.sweep_for(shard, slices, &excess_bytes, &lock) {
+            return Ok(0);
+        }
+        if !keyspace.evicts() {
+            return Err(OutOfMemory);
+        }
+        let mut search = VictimSearch::new(keyspace, self.fuller_shard());
+        let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
+        let mut freed = 0;
+        for slices_left in (0..slices).rev() {
+            let bytes = excess_bytes();
+            if bytes <= 0 {
+                break;
+            }
+            match search.run_slice(bytes + batch_bytes, slices_left == 0, &lock) {
+                Some(bytes) => freed += bytes,
+                // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
+                None if search.has_skipped_shards() => break,
+                None if keyspace.evict_stubs(shard, (bytes + batch_bytes) as usize, &lock) => {
+                    search = VictimSearch::new(keyspace, shard);
+                }
+                None => return Err(OutOfMemory),
+            }
+        }
+        Ok(freed)
+    }
+
+    /// The writer's shard, or a random other one if that has fewer free cells. Eviction begins there. So the free cells stay
+    /// evenly spread, and the next writes fill them before defragmentation has to move any entry.
+    fn fuller_shard(self) -> usize {
+        let Self { keyspace, shard: own } = self;
+        let shards = keyspace.shard_map().hash_shards();
+        let reusable = keyspace.ledger.totals.reusable.load(Ordering::Relaxed);
+        let other = (reusable.cast_unsigned().wrapping_mul(GOLDEN_RATIO) >> 32) as usize % shards;
+        let free_bytes = |shard: usize| keyspace.shards[shard].reusable.load(Ordering::Relaxed);
+        if own < shards && free_bytes(other) + UNPUBLISHED_BYTES_MAX < free_bytes(own) { other } else { own }
+    }
+}
