@@ -22,6 +22,7 @@ use larder::config::param;
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
 use larder::hub::clients::NewClient;
+use larder::hub::mailboxes::persistence::Restriction;
 use larder::hub::mailboxes::persistence::SavePace;
 use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder::peer::node::Node;
@@ -237,12 +238,11 @@ impl Host {
         self.silent_ms = if is_heard { 0 } else { self.silent_ms + STEP_MS };
     }
 
-    /// Does the periodic work of the workers for expiry, eviction and compression.
+    /// Does the periodic work of the timer. Only resident memory is left out, which all nodes of the simulation share.
     pub fn maintain(&self) {
         let Some(node) = self.node().filter(|_| self.frozen_until_ms.is_none()) else { return };
         let keyspace = &node.hub().keyspace;
-        keyspace.balance_roles();
-        keyspace.tick_compression(node.clock().wall_ms());
+        node.hub().check_memory();
         for shard in 0..keyspace.shards() {
             keyspace.maintain(shard, node.clock().wall_ms(), true);
         }
@@ -397,6 +397,8 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         config = compression::with(config, compression::ALWAYS);
     }
     let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
+    // As in production, the gateway holds requests until the node knows the users of the cluster.
+    hub.persistence.set(Restriction::Joining, settings.client_address.gateway_port != 0);
     let new = NewClient { now_ms: hub.clock.wall_ms(), ..NewClient::default() };
     let client = hub.clients.register(new, 1).ok_or("the limit allows one client")?;
     let worker = WorkerLocal::new(Arc::clone(&hub), 0);

@@ -66,6 +66,13 @@ pub fn any_nodes_restart_together_with_their_keys(seed: u64) {
     world.wait(replicas_ms, "all slots have their replicas", |world| {
         world.seen.newest().under_replicated() == 0
     });
+    for number in 0..3 {
+        world.wait(READY_MS, "the timer has drained the overdraft", |world| {
+            world.hosts[number]
+                .node()
+                .is_some_and(|node| node.hub().keyspace.ledger.budget().excess() <= 4096)
+        });
+    }
     world.assert_no_slot_lost();
     assert!(world.seen.newest().owners() == owners, "the nodes have other slots than before");
 }
