@@ -26,7 +26,7 @@ fn the_largest_clients_are_evicted() {
     let inputs = [
         unfinished,
         [b"MULTI\r\n".to_vec(), set.repeat(20)].concat(),
-        b"GET key\r\n".repeat(100),
+        b"SET key v GET\r\nSETRANGE key 1000000 v\r\n".repeat(100),
         encode(&channels),
         encode(&[b"CLIENT".as_slice(), b"TRACKING", b"ON", b"BCAST", b"PREFIX", &value.repeat(5)]),
         (0..10).flat_map(|n| encode(&[b"WATCH".as_slice(), &value[n..]])).collect(),
@@ -213,14 +213,16 @@ fn a_reply_is_bounded_while_it_is_built() {
     let docs =
         [b"MULTI\r\n".to_vec(), b"INFO\r\nCOMMAND DOCS\r\n".repeat(500), b"SET last 1\r\nEXEC\r\n".to_vec()];
     let with_misses = encode(&["MGET"].into_iter().chain(["a", "b"].repeat(50_000)).collect::<Vec<_>>());
-    for (before, input) in [mget, with_misses, docs.concat()].iter().enumerate() {
-        let mut hostile = server.connect();
-        hostile.send_raw(input);
-        while let Ok(reply) = hostile.try_receive() {
-            assert!(["OK", "QUEUED"].contains(&reply.to_string().as_str()), "no part of the reply is sent");
-        }
-        assert_eq!(info(&server, "evicted_clients"), before + 1);
+    for read in [mget, with_misses] {
+        client.send_raw(&read);
+        assert!(client.receive().to_string().starts_with("-OOM the reply would exceed 'maxmemory-clients'"));
     }
+    let mut hostile = server.connect();
+    hostile.send_raw(&docs.concat());
+    while let Ok(reply) = hostile.try_receive() {
+        assert!(["OK", "QUEUED"].contains(&reply.to_string().as_str()), "no part of the reply is sent");
+    }
+    assert_eq!(info(&server, "evicted_clients"), 1);
     client.check("GET last", "\"1\"");
     let script =
         "local keys = {} for at = 1, 7000 do keys[at] = 'a' end return redis.pcall('mget', unpack(keys))";
@@ -258,26 +260,26 @@ fn cached_scripts_and_tracked_keys_have_their_share() {
 }
 
 #[test]
-fn the_memory_of_clients_counts_against_maxmemory() {
+fn the_memory_of_clients_is_in_the_ledger() {
     let server = Server::start(&["--maxmemory", "200mb"]);
     let mut hostile = server.connect();
     let set = encode(&[b"SET".as_slice(), b"key", &vec![b'x'; MEGABYTE]]);
     hostile.send_raw(&[b"MULTI\r\n".to_vec(), set.repeat(40)].concat());
-    wait_until("the transaction is reserved", || info(&server, "mem_reserved_bytes") > 40 * MEGABYTE);
+    wait_until("the transaction is counted", || info(&server, "mem_ledger_clients") > 40 * MEGABYTE);
     wait_until("INFO shows it", || info(&server, "mem_clients_normal") > 40 * MEGABYTE);
     drop(hostile);
-    wait_until("the reserve is released", || info(&server, "mem_reserved_bytes") < 26 * MEGABYTE);
+    wait_until("its memory is released", || info(&server, "mem_ledger_clients") < MEGABYTE);
 }
 
 #[test]
-fn the_memory_of_functions_counts_against_maxmemory() {
+fn the_memory_of_functions_is_in_the_ledger() {
     let server = Server::start(&["--maxmemory", "200mb"]);
     let code = "local kept = {} redis.register_function('grow', function() \
-                for at = 1, 40 do kept[at] = string.rep('x', 1000000 + at) end return 1 end)";
+                for at = 1, 30 do kept[at] = string.rep('x', 1000000 + at) end return 1 end)";
     let mut client = server.connect();
     client.cmd(&["FUNCTION", "LOAD", &format!("#!lua name=large\n{code}")]);
     client.check("FCALL grow 0", "1");
-    wait_until("the interpreter is reserved", || info(&server, "mem_reserved_bytes") > 40 * MEGABYTE);
+    wait_until("the interpreter is counted", || info(&server, "mem_ledger_clients") > 30_000_000);
 }
 
 #[test]

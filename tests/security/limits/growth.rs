@@ -68,10 +68,10 @@ fn a_script_in_a_full_cache_may_add_a_quarter() {
 fn without_eviction_small_scripts_end_or_do_not_begin() {
     let server = start_uncompressed(&["--maxmemory-policy", "noeviction"]);
     let mut client = server.connect();
-    // The ceiling is 40 MB. The string has 28 MB, and the transaction would add 13 MB.
+    // The ceiling is 48 MB. The string has 28 MB, and the transaction would add 15 MB beside its queue.
     client.check("SETRANGE large 29360127 x", "29360128");
     client.check("MULTI", "OK");
-    for number in 0..13 {
+    for number in 0..15 {
         assert_eq!(
             client.cmd(&["SET", &format!("queued:{number}"), &"x".repeat(1 << 20)]).to_string(),
             "QUEUED"

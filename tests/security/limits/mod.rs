@@ -3,6 +3,7 @@
 //! Resident memory stays within `maxmemory`, a quarter and 32 MB. A hostile client gets only errors that name a limit, or is
 //! disconnected. A quiet client at the same entrance, which shares the gateway's links, sees no error.
 
+mod fragmentation;
 mod freed_pages;
 mod growth;
 mod ways;
@@ -13,9 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use self::ways::{Form, KINDS, Keys, VARIANTS, Way};
+use self::ways::{Form, HELD, KINDS, Keys, VARIANTS, Way};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
+use crate::support::documents::noise;
 use crate::support::frame::Frame;
 use crate::support::server::{Server, SetOnDrop};
 
@@ -236,6 +238,46 @@ fn each_kind_is_bounded_in_the_hash_slots_of_a_cluster() {
 #[test]
 fn each_kind_is_bounded_in_a_database_of_a_cluster() {
     check_cluster("0", KINDS, database_entrances);
+}
+
+#[test]
+fn the_requests_that_a_failover_holds_are_bounded() {
+    let mut cluster = Cluster::start(
+        3,
+        &[
+            "--maxmemory",
+            MAXMEMORY,
+            "--gateway-port",
+            &GATEWAY_PORT.to_string(),
+            "--threads",
+            "1",
+            "--cluster-node-timeout",
+            "4000",
+        ],
+    );
+    cluster.wait_ok();
+    let entrance = gateway("held requests", &cluster, 1);
+    let keys = Keys { in_slot: format!("{{{}}}", entrance.tag), anywhere: "any:".to_owned() };
+    cluster.fill((0..30_000).map(|number| (format!("fill:{number}"), noise(number, 2000))));
+    cluster.wait_ok();
+    let clients: Vec<Client> = (0..HELD.connections).map(|_| entrance.connect()).collect();
+    let requests = keys.requests(&HELD, Form::Direct, 0);
+    cluster.kill(0);
+    thread::scope(|scope| {
+        for mut client in clients {
+            let requests = &requests;
+            scope.spawn(move || {
+                client.send_raw(requests);
+                for _ in 0..HELD.repeats {
+                    client.expect("OK");
+                }
+            });
+        }
+    });
+    for node in [1, 2] {
+        let bytes = peak_bytes(cluster.pid(node));
+        assert!(bytes <= PEAK_MAX_BYTES, "node {node} has a peak of {} MB", bytes / MEGABYTE);
+    }
 }
 
 #[test]

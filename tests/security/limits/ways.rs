@@ -55,6 +55,7 @@ pub const VARIANTS: &[Way] = &[
     Way { forms: &[Form::Script], ..way("replaced values", "SET @v $1000", 100) },
     Way { forms: DIRECT, ..way("watched keys", "WATCH @#$1000", 64) },
     Way { setup: &[("SETRANGE @v 3000 x", 1)], ..way("replies of copied values", "MGET @v^4000", 6) },
+    Way { setup: &[("SETRANGE @v 3000 x", 1)], ..way("the largest reply", "MGET @v^5400", 1) },
     Way { setup: STRING, connections: 24, ..way("replies of many clients", "GETRANGE @v 0 -1", 1) },
     Way {
         setup: &[("RPUSH @v $3000", 1)],
@@ -63,6 +64,12 @@ pub const VARIANTS: &[Way] = &[
         ..way("replies of blocking commands", "BLMOVE @v @v LEFT RIGHT 1", 1)
     },
     Way { setup: &[("SET @#$500 x", 8)], connections: 16, forms: DIRECT, ..way("all keys", "KEYS *", 1) },
+    Way { connections: 24, forms: DIRECT, ..way("replies that keep replaced values", "SET @v $6000 GET", 1) },
+    way("hashes", "HSET @# field $600 %+value^200", 100),
+    way("lists", "RPUSH @# $600 %^200", 100),
+    way("sets", "SADD @# $600 member%^200", 100),
+    way("sorted sets", "ZADD @# 1 $600 1+%^200", 100),
+    way("streams", "XADD @# * field $600 %+value^200", 100),
     way("large gaps", "SETRANGE @# 30000000 x", 2),
     way("bits", "SETBIT @# 56000000 1", 10),
     way("bit fields", "BITFIELD @# SET u8 56000000 1", 10),
@@ -82,6 +89,9 @@ pub const VARIANTS: &[Way] = &[
         ..way("sorted lookups", "SORT @list BY nosort GET @* STORE @#", 1)
     },
 ];
+
+/// Writes for a node that has just failed.
+pub const HELD: Way = Way { connections: 24, ..way("held requests", "SET @# $50", 80) };
 
 /// Repeats the command in `ARGV` for the numbers from `ARGV[1]` to `ARGV[2]`.
 const LOOP: &str = "local reply for number = ARGV[1], ARGV[2] do local words = {} \
