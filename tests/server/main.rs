@@ -20,6 +20,7 @@ mod overview;
 mod pipelines;
 mod protocol;
 mod redis_names;
+mod short_keys;
 mod shutdown;
 #[path = "../support/mod.rs"]
 mod support;

@@ -25,6 +25,7 @@ pub mod flash;
 pub mod frame;
 pub mod guard_histories;
 pub mod http;
+pub mod invalidated_pages;
 pub mod line;
 pub mod namespaces;
 pub mod nightly;
