@@ -7,6 +7,7 @@ mod crashes_during_migration;
 mod demo;
 mod events;
 mod forecasts;
+mod full_nodes;
 mod full_settings;
 mod gateway;
 mod health;

@@ -1,0 +1,101 @@
+//! Full clusters keep their keys, and the order of their eviction, while nodes come and go.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
+use crate::support::invalidated_pages::{Flood, Site};
+use crate::support::server::{SetOnDrop, steady};
+
+const VALUE_BYTES: usize = 4000;
+/// More keys than three nodes hold.
+const WRITTEN_KEYS: usize = 60_000;
+
+fn keep_keys_through_changes(flags: &[&str]) {
+    let mut cluster = Cluster::start(
+        3,
+        &[&["--maxmemory", "128mb", "--compression", "no", "--cluster-node-timeout", "6000"], flags].concat(),
+    );
+    cluster.wait_ok();
+    let value = "x".repeat(VALUE_BYTES);
+    cluster.fill((0..WRITTEN_KEYS).map(|number| (format!("key:{number}"), value.clone())));
+    let keys = steady("the number of keys", || cluster.key_count());
+    assert!((WRITTEN_KEYS * 3 / 4..WRITTEN_KEYS).contains(&(keys as usize)), "{keys} keys fit");
+    let is_over = AtomicBool::new(false);
+    let written = AtomicUsize::new(0);
+    let mut writer = cluster.client();
+    thread::scope(|scope| {
+        let _end = SetOnDrop(&is_over);
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                let key = format!("new:{}", written.fetch_add(1, Ordering::Relaxed));
+                let reply = writer.try_cmd(&["SET", &key, &value]);
+                assert!(reply.is_none_or(|reply| !reply.to_string().starts_with("-OOM")));
+            }
+        });
+        let check = |cluster: &Cluster, change: &str| {
+            let goal = written.load(Ordering::Relaxed) + keys as usize / 10;
+            let mut fewest = i64::MAX;
+            cluster.wait("a tenth of the keys is replaced", || {
+                fewest = fewest.min(cluster.key_count());
+                written.load(Ordering::Relaxed) > goal
+            });
+            println!("{fewest} of {keys} keys after {change}");
+            assert!(
+                fewest * 100 >= keys * 98,
+                "{fewest} of {keys} keys after {change}\n{}",
+                cluster.output()
+            );
+        };
+        let victim = cluster.id(2);
+        cluster.kill(2);
+        cluster.wait("the failover", || (0..2).all(|number| cluster.has_failed_over(number, &victim)));
+        check(&cluster, "a crash");
+        cluster.run(2, 3);
+        cluster.wait_ok();
+        check(&cluster, "the return");
+        cluster.restart_in_turn();
+        check(&cluster, "a rolling restart");
+        cluster.join();
+        cluster.wait_ok();
+        check(&cluster, "a join");
+    });
+}
+
+#[test]
+fn full_nodes_keep_their_keys_while_clients_write() {
+    keep_keys_through_changes(&[]);
+}
+
+#[test]
+#[ignore = "nightly: keeps both cores busy for a minute"]
+fn full_nodes_with_volumes_keep_their_keys_while_clients_write() {
+    keep_keys_through_changes(&["--dir", "{dir}"]);
+}
+
+/// The keys reach the last node as changes of its primary, or as a copy.
+#[test]
+fn counters_outlive_their_pages_on_the_next_owner() {
+    for replicas in ["1", "0"] {
+        let flags = [
+            "--maxmemory",
+            "4mb",
+            "--compression",
+            "no",
+            "--cluster-replicas",
+            replicas,
+            "--gateway-port",
+            "6380",
+        ];
+        let mut cluster = Cluster::start(2, &flags);
+        cluster.wait_ok();
+        let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("a connection");
+        Site::DRUPAL.publish_and_invalidate(&mut client);
+        for round in 0..20 {
+            Flood::PagesInUse.write(1000 + round, &mut client);
+        }
+        assert_eq!(cluster.stop(1), Some(0));
+        Site::DRUPAL.check_under(Flood::PagesInUse, &mut client);
+    }
+}
