@@ -109,6 +109,24 @@ fn guard_does_not_harm_applications_after_a_pause() {
 }
 
 #[test]
+fn applications_fare_no_worse_than_on_redis_in_a_small_cache() {
+    if has_redis() {
+        run_applications(
+            "node",
+            &["Flask-JWT-Extended", "phpredis", "Celery", "--evict", "30", "--rounds", "1"],
+        );
+    }
+}
+
+#[test]
+#[ignore = "nightly: it takes minutes"]
+fn all_applications_fare_no_worse_than_on_redis_in_small_caches() {
+    if has_redis() {
+        run_applications("gateway", &["--on", "node", "--evict", "30", "--rounds", "3"]);
+    }
+}
+
+#[test]
 fn haproxy_closes_only_the_connections_of_failed_nodes() {
     if tool::is_installed("haproxy", &["-v"]) {
         succeed(&in_repository("tests/suites/haproxy").display().to_string(), &[LARDER]);

@@ -69,6 +69,9 @@ class Page:
 class Visitor:
     """A browser, which keeps cookies and follows redirects."""
 
+    # What happens elsewhere before each step of a visitor.
+    before_step = staticmethod(lambda: None)
+
     def __init__(self, port):
         self.site = f"http://127.0.0.1:{port}"
         self.cookies = http.cookiejar.CookieJar()
@@ -78,6 +81,10 @@ class Visitor:
         self.headers = {"User-Agent": f"visitor {secrets.token_hex(8)}"}
 
     def open(self, path, form=None):
+        self.before_step()
+        return self.fetch(path, form)
+
+    def fetch(self, path, form=None):
         body = None if form is None else urllib.parse.urlencode(form).encode()
         request = urllib.request.Request(self.site + path, body, self.headers)
         try:
@@ -88,8 +95,9 @@ class Visitor:
             return Page(response.status, response.url.removeprefix(self.site), response.read().decode())
 
     def open_in_parallel(self, path):
+        self.before_step()
         with ThreadPoolExecutor(PARALLEL_CALLS) as pool:
-            return list(pool.map(self.open, [path] * PARALLEL_CALLS))
+            return list(pool.map(self.fetch, [path] * PARALLEL_CALLS))
 
 
 def lives_until(key, end):
