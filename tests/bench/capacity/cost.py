@@ -9,6 +9,8 @@ from filling import SET, TTL, Cache, Filling
 from harness import encode
 
 ROUNDS, ROUND_REQUESTS = 10, 4_000
+# The pipelines of SETs whose latency `tail_rows` measures on each server, and the length of one.
+TAIL_SAMPLES, TAIL_PIPELINE = 1_000_000, 16
 # Requests between two looks at the state of compression.
 POLL_REQUESTS = 500
 # Longest time for a training and its sweep, in seconds.
@@ -24,9 +26,12 @@ class Cost:
     # The time of each pipeline, in seconds.
     latencies: list = dataclasses.field(default_factory=list)
 
-    def cell(self):
+    def percentiles_us(self, *shares):
         ordered = sorted(self.latencies)
-        median, tail = (ordered[int(len(ordered) * share)] * 1e6 for share in (0.5, 0.999))
+        return [ordered[int(len(ordered) * share)] * 1e6 for share in shares]
+
+    def cell(self):
+        median, tail = self.percentiles_us(0.5, 0.999)
         return f"{self.cpu_seconds / self.requests * 1e6:.1f}; {median:,.0f} and {tail:,.0f}"
 
 
@@ -59,13 +64,20 @@ def run(cache, requests, count, pipeline, cost):
             raise SystemExit(f"The server refused a request: {replies[-1]}")
 
 
-def steady_rows(programs, batches, options):
-    """The servers are full, and take turns."""
+@contextlib.contextmanager
+def full_caches(programs, batches, options):
+    """Starts and fills a server of each program. Yields the servers and their fillings."""
     with contextlib.ExitStack() as stack:
         caches = [stack.enter_context(Cache(program, options.megabytes, options.threads)) for program in programs]
         fillings = [Filling(batches) for _ in caches]
         for cache, filling in zip(caches, fillings):
             filling.until_steady(cache)
+        yield caches, fillings
+
+
+def steady_rows(programs, batches, options):
+    """The servers are full, and take turns."""
+    with full_caches(programs, batches, options) as (caches, fillings):
         for (command, source), pipeline in itertools.product(COMMANDS.items(), (1, 16)):
             sources, costs = list(map(source, caches, fillings)), [Cost() for _ in caches]
             for _, (cache, requests, cost) in itertools.product(range(ROUNDS), zip(caches, sources, costs)):
@@ -73,6 +85,20 @@ def steady_rows(programs, batches, options):
                 run(cache, requests, ROUND_REQUESTS, pipeline, cost)
                 cost.cpu_seconds += cache.cpu_seconds() - before
             yield [f"{command}, {f'pipeline {pipeline}' if pipeline > 1 else 'no pipeline'}", *(cost.cell() for cost in costs)]
+
+
+def tail_rows(programs, batches, options):
+    """The rare latencies of pipelined SETs. `programs` has the programs by name. The servers are full, and take turns."""
+    with full_caches(programs.values(), batches, options) as (caches, fillings):
+        sources = list(map(writes, caches, fillings))
+        costs = [Cost() for _ in caches]
+        while (done := len(costs[0].latencies)) < TAIL_SAMPLES:
+            if done % (TAIL_SAMPLES // 10) == 0:
+                print(f"{done:,} of {TAIL_SAMPLES:,} pipelines", flush=True)
+            for cache, requests, cost in zip(caches, sources, costs):
+                run(cache, requests, ROUND_REQUESTS, TAIL_PIPELINE, cost)
+    for name, cost in zip(programs, costs):
+        yield [name, *(f"{time_us:,.0f}" for time_us in cost.percentiles_us(0.5, 0.99, 0.999, 0.9999))]
 
 
 def sweep_rows(program, batches, options):
