@@ -25,6 +25,7 @@ const UPDATE: &str = "LARDER_TEST_WRITE_README";
 const NO_PARAMETERS: &[&str] = &[
     "allkeys-lfu",
     "allkeys-lru",
+    "volatile-lru",
     "argv-mem",
     "multi-mem",
     "no-writes",
