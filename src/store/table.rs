@@ -255,9 +255,23 @@ impl EntryTable {
     }
 
     /// Bytes of cell and object.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn footprint(&self, handle: Handle) -> usize {
-        footprint(&self.arena, &self.objects, handle)
+        let cell = self.arena.cell(handle);
+        match entry::kind(cell) {
+            EntryKind::Inline | EntryKind::Packed => cell.len(),
+            EntryKind::Compressed | EntryKind::Object => cell.len() + self.heap_bytes(cell),
+        }
+    }
+
+    /// Bytes of the object of an entry that is compressed or has one.
+    #[inline(never)]
+    fn heap_bytes(&self, cell: &[u8]) -> usize {
+        let number = match entry::kind(cell) {
+            EntryKind::Compressed => values::object_number(entry::payload(cell)),
+            _ => Some(entry::object_number(cell)),
+        };
+        number.and_then(|number| self.objects.get(number)).map_or(0, Object::heap_bytes)
     }
 
     /// The bytes that an entry's string would take in addition if it were plain.
@@ -343,22 +357,6 @@ impl EntryTable {
 #[inline]
 pub(crate) fn access_clock(now_ms: u64) -> u16 {
     (now_ms / 1000) as u16
-}
-
-/// Bytes of an entry's cell and object.
-#[inline]
-pub(crate) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) -> usize {
-    let cell = arena.cell(handle);
-    match entry::kind(cell) {
-        EntryKind::Inline | EntryKind::Packed => cell.len(),
-        EntryKind::Compressed => {
-            let object = values::object_number(entry::payload(cell)).and_then(|number| objects.get(number));
-            cell.len() + object.map_or(0, Object::heap_bytes)
-        }
-        EntryKind::Object => {
-            cell.len() + objects.get(entry::object_number(cell)).map_or(0, Object::heap_bytes)
-        }
-    }
 }
 
 /// The key of an entry, for callers that have borrowed other parts of the table.

@@ -34,7 +34,7 @@ const AGE_MAX: u64 = 192;
 pub(crate) type Rank = u64;
 
 /// Whether the promise holds for an entry.
-#[inline]
+#[inline(always)]
 pub(crate) fn is_short(table: &EntryTable, handle: Handle) -> bool {
     let cell = table.arena.cell(handle);
     match entry::kind(cell) {
