@@ -82,7 +82,7 @@ fn the_image_is_small_and_behaves() {
         );
         let logs = container.logs();
         assert!(logs.contains("may read and change all keys; set requirepass"), "{logs}");
-        assert!(logs.contains("threads=1 ") && logs.contains("maxmemory=192.00M"), "{logs}");
+        assert!(logs.contains("threads=1 ") && logs.contains("maxmemory=166.40M"), "{logs}");
         assert!(engine.try_docker(&["exec", &container.name, "/larder", "healthcheck"]).status.success());
         assert_eq!(container.stop_with("TERM"), "0", "{}", container.logs());
         drop(container);
