@@ -178,7 +178,7 @@ pub struct Client {
     pub tracking_id: AtomicU32,
     /// Dense id of the last executed command, or [`NO_COMMAND`].
     pub last_command: AtomicU32,
-    /// Received and not yet executed.
+    /// Length of the query buffer. As in Redis, it includes executed requests until they are freed.
     pub query_bytes: AtomicUsize,
     /// Spare capacity of the query buffer.
     pub query_free_bytes: AtomicUsize,

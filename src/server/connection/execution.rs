@@ -71,6 +71,7 @@ impl Connection {
         if consumed < input.len() {
             self.movable.input = input;
             self.movable.consumed = consumed;
+            self.free_used_input();
         } else {
             self.movable.consumed = 0;
         }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
+use crate::connection::movable::MovableState;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
 use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
 use larder_command::core::context::WorkerLocal;
@@ -121,7 +122,7 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
-        let step = self.compact_input();
+        let step = self.input_growth_bytes();
         if step != 0 || self.movable.ticket.as_ref().is_some_and(Ticket::has_turn) {
             if let Err(next) = self.take_input_memory(cx, scratch, step) {
                 return next;
@@ -174,16 +175,18 @@ impl Connection {
         NextStep::Continue
     }
 
-    /// Drops used input once that is the larger part, so each byte is moved once on average. Returns the room that the next read
-    /// needs, or 0 if it has enough.
-    fn compact_input(&mut self) -> usize {
-        if self.movable.consumed > self.movable.input.len() / 2 {
-            self.movable.input.drain(..self.movable.consumed);
-            self.movable.consumed = 0;
-            if self.movable.input.capacity() / 8 > self.movable.input.len() + READ_BYTES {
-                self.movable.input.shrink_to(self.movable.input.len() + READ_BYTES);
-            }
+    /// Frees used input once that is the larger part, so each byte is moved once on average.
+    pub(super) fn free_used_input(&mut self) {
+        let MovableState { input, consumed, missing_bytes, .. } = &mut self.movable;
+        if *consumed > input.len() / 2 {
+            input.drain(..*consumed);
+            *consumed = 0;
+            input.shrink_to(input.len() + READ_BYTES.max(*missing_bytes + OPTIONS_BYTES));
         }
+    }
+
+    /// The room that the next read needs, or 0 if the buffer has enough.
+    fn input_growth_bytes(&self) -> usize {
         let length = self.movable.input.len();
         let spare = self.movable.input.capacity() - length;
         let missing_bytes = self.movable.missing_bytes;
@@ -318,10 +321,10 @@ impl Connection {
         }
     }
 
-    /// Updates the buffer sizes in CLIENT LIST.
+    /// Updates the buffer sizes in CLIENT LIST and for the ledger. Used input counts until it is freed.
     pub(super) fn publish_input_size(&self) {
         let client = &self.guard.client;
-        client.query_bytes.store(self.movable.input.len() - self.movable.consumed, Ordering::Relaxed);
+        client.query_bytes.store(self.movable.input.len(), Ordering::Relaxed);
         let spare_bytes = self.movable.input.capacity() - self.movable.input.len();
         client.query_free_bytes.store(spare_bytes, Ordering::Relaxed);
     }

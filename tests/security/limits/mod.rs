@@ -266,10 +266,12 @@ fn the_requests_that_a_failover_holds_are_bounded() {
     thread::scope(|scope| {
         for mut client in clients {
             let requests = &requests;
+            let cluster = &cluster;
             scope.spawn(move || {
                 client.send_raw(requests);
                 for _ in 0..HELD.repeats {
-                    client.expect("OK");
+                    let reply = client.try_receive().map(|reply| reply.to_string());
+                    assert!(matches!(reply.as_deref(), Ok("OK")), "{reply:?}\n{}", cluster.output());
                 }
             });
         }
