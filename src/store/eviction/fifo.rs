@@ -147,11 +147,35 @@ impl Fifo {
         {
             self.add_segment(arena);
         }
+        self.entries += 1;
+        self.add_to_segment(arena, handle, self.youngest);
+    }
+
+    /// Moves the entry that was just pushed forward, so that about `position` entries are before it.
+    pub(crate) fn move_last(&mut self, arena: &mut Arena, mut position: usize) {
+        // The work on a segment grows with its size, so a full one passes the entry on.
+        let live_max = 4 * (self.entries / SEGMENT_SHARE).max(SEGMENT_HANDLES_MIN);
+        let mut segment_id = self.oldest;
+        while segment_id != self.youngest {
+            let segment = &self.segments[segment_id as usize];
+            if position < segment.live && segment.live < live_max {
+                break;
+            }
+            position = position.saturating_sub(segment.live);
+            segment_id = segment.younger;
+        }
+        let youngest = &mut self.segments[self.youngest as usize];
+        let Some(handle) = youngest.handles.pop() else { return };
+        youngest.live -= 1;
+        self.add_to_segment(arena, handle, segment_id);
+    }
+
+    #[inline(always)]
+    fn add_to_segment(&mut self, arena: &mut Arena, handle: Handle, segment_id: u8) {
         let cell = arena.cell_mut(handle);
         entry::set_queue(cell, self.queue);
-        entry::set_segment_id(cell, self.youngest);
-        self.entries += 1;
-        self.edit_segment(self.youngest, |segment| {
+        entry::set_segment_id(cell, segment_id);
+        self.edit_segment(segment_id, |segment| {
             segment.live += 1;
             segment.push(handle);
         });

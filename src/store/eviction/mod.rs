@@ -9,10 +9,12 @@
 //! decisions  its choices, without queues   pinned  keys with the rule EVICT no
 //! state      the evictable entries         victims chooses and removes them
 //! eras       the promise of LRU for short keys
+//! ages       the place of an old entry that becomes evictable
 //! ```
 //!
 //! `keyspace/rounds.rs` chooses the shard to evict from.
 
+mod ages;
 pub(super) mod decisions;
 pub(crate) mod eras;
 pub(super) mod fifo;

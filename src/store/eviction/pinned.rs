@@ -62,13 +62,13 @@ impl Keyspace {
         }
         // A single command can fail without harm. Only a transaction or script gets some slack, so that it can end.
         let budget = self.ledger.budget();
-        earlier_bytes.is_some_and(|earlier_bytes| earlier_bytes + bytes <= budget.slight() as usize)
-            && !self.exceeds_share(bytes as u64, budget.last_part())
+        earlier_bytes.is_some_and(|earlier_bytes| earlier_bytes + bytes <= budget.allowance() as usize)
+            && !self.exceeds_share(bytes as u64, budget.last_eighth())
     }
 
     fn exceeds_share(&self, added_bytes: u64, slack_bytes: i64) -> bool {
         // The end of a sweep frees memory, so the work is checked before the bytes.
-        let tolerated_bytes = if self.compression.has_work() { self.ledger.budget().slight() } else { 0 };
+        let tolerated_bytes = if self.compression.has_work() { self.ledger.budget().allowance() } else { 0 };
         self.pinned_excess_bytes(added_bytes) > tolerated_bytes.max(slack_bytes)
     }
 

@@ -11,6 +11,7 @@
 //! or 1 to 3 % in shards of fewer than a hundred entries. `tests/bench/policy.rs` compares this code with the
 //! simulation behind these figures. `keyspace/rounds.rs` keeps the queues of all shards in step.
 
+use super::ages::AgeSample;
 use super::decisions::{Candidate, Decisions, MAIN, SMALL};
 use super::eras::{Eras, Rank, is_short};
 use super::fifo::Fifo;
@@ -288,6 +289,12 @@ impl S3Fifo {
         let Some(queue) = self.queue_mut(queue) else { return };
         queue.bytes += bytes;
         queue.fifo.push(arena, handle);
+    }
+
+    /// Moves the entry that has just joined the small queue to the place of its age.
+    pub(super) fn place_by_age(&mut self, arena: &mut Arena, handle: Handle, ages: &mut AgeSample) {
+        let position = ages.position(entry::access_clock(arena.cell(handle)), self.small.fifo.entries());
+        self.small.fifo.move_last(arena, position);
     }
 
     fn queue_mut(&mut self, queue: Queue) -> Option<&mut SizedFifo> {

@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use crate::db::Db;
 use crate::entry::{self, Queue};
+use crate::eviction::ages::AgeSample;
 use crate::eviction::eras::{Rank, is_short};
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::{EvictionSlice, Stop};
@@ -270,10 +271,12 @@ impl<'a> Evictor<'a> {
     }
 
     /// Updates the queue membership of a bounded number of entries, after a change of the policy, the rules or the
-    /// replica slots. Entries that were accessed join the main queue. Returns true while work remains.
+    /// replica slots. Entries that were accessed join the main queue, and others the small one by their [age](super::ages).
+    /// Returns true while work remains.
     pub(crate) fn rebuild_queues_slice(&mut self) -> bool {
         let Some(mut slab) = self.db.eviction.queue_rebuild_slab else { return false };
         let mut visited = 0;
+        let mut ages = None;
         while visited < REQUEUED_PER_SLICE {
             if slab >= self.db.table.arena.slab_count() {
                 self.db.eviction.queue_rebuild_slab = None;
@@ -286,7 +289,13 @@ impl<'a> Evictor<'a> {
                 let bytes = table.footprint(handle);
                 let was_accessed = entry::frequency(table.arena.cell(handle)) > 0;
                 let queue = if was_accessed { Queue::Main } else { Queue::Small };
-                *has_changed |= eviction.update_queue(table, observers, handle, bytes, queue);
+                let has_moved = eviction.update_queue(table, observers, handle, bytes, queue);
+                if has_moved && entry::queue(table.arena.cell(handle)) == Queue::Small {
+                    let ages =
+                        ages.get_or_insert_with(|| AgeSample::draw(&table.arena, Rng::seeded(slab as u64)));
+                    eviction.queues.place_by_age(&mut table.arena, handle, ages);
+                }
+                *has_changed |= has_moved;
             }
             // A released slab counts, too, or many of them would make the slice long.
             visited += handles.len().max(1);

@@ -338,7 +338,9 @@ mod tests {
 
     use crate::db::ExpiryUpdate;
     use crate::eviction::policy::Policy;
+    use crate::eviction::victims::Evictor;
     use crate::keyspace::Keyspace;
+    use crate::transfer::slots::SlotRole;
     use crate::transfer::tests::{START_MS, keyspace, set};
     use larder_base::slot::slot_of;
 
@@ -434,6 +436,27 @@ mod tests {
         write(&keyspace, "own", 0..12_000, HOUR_MS);
         assert_eq!(read(&keyspace, "own", 10_000..12_000), 2000);
         assert!(keyspace.slot_len(slot_of(b"{copy}")) >= 2000);
+    }
+
+    #[test]
+    fn keys_that_were_taken_over_leave_with_the_own_keys_of_their_age() {
+        let keyspace = cache(0, Policy::AllkeysLru);
+        keyspace.set_replica_slot(slot_of(b"{copy}"), true);
+        for number in 0..3000 {
+            for name in [format!("{{copy}}{number}"), format!("own{number}")] {
+                set(&keyspace, name.as_bytes(), &VALUE, ExpiryUpdate::Clear, START_MS + 10 * number);
+            }
+        }
+        keyspace.with_slot(slot_of(b"{copy}"), |db, slot| {
+            SlotRole::new(db, slot).show();
+            while Evictor::new(db).rebuild_queues_slice() {}
+            db.validate();
+        });
+        write(&keyspace, "new", 0..4500, HOUR_MS);
+        for prefix in ["own", "{copy}"] {
+            assert_eq!(read(&keyspace, prefix, 0..500), 0, "{prefix}");
+            assert_eq!(read(&keyspace, prefix, 2500..3000), 500, "{prefix}");
+        }
     }
 
     #[test]
