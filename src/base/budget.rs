@@ -8,10 +8,10 @@ const MARGIN_DIVISOR: i64 = 8;
 const MARGIN_BYTES: i64 = 12 << 20;
 /// The resident pages of the program itself.
 const PROGRAM_BYTES: u64 = 8 << 20;
-/// A *slight* amount is the limit divided by this,
-const SLIGHT_DIVISOR: i64 = 32;
+/// The *allowance* for growth that must not fail is the limit divided by this,
+const ALLOWANCE_DIVISOR: i64 = 32;
 /// and at least this.
-const SLIGHT_MIN_BYTES: i64 = 256 << 10;
+const ALLOWANCE_MIN_BYTES: i64 = 256 << 10;
 /// Pinned keys, the databases 1 to 15 of a node, the stubs of the flash tier and one request may each take this *share* of the limit.
 pub const SHARE_PERCENT: i64 = 50;
 /// Free cells count as available up to the limit divided by this. Beyond that, writers defragment.
@@ -24,7 +24,7 @@ pub const WASTE_MIN_BYTES: u64 = 2 << 20;
 pub const SMALL_WRITE_BYTES: usize = 4096;
 /// Each tick of the timer drains the excess divided by this. More would overshoot, because replicas follow with a delay.
 const DRAIN_DIVISOR: i64 = 8;
-/// In a shortage, a client must send or receive a slight part of its memory in this time.
+/// In a shortage, a client must send or receive [a part of its memory](progress_bytes) in this time.
 pub const PROGRESS_MS: u64 = 3_000;
 /// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then it evicts for them.
 pub const COPY_WAIT_MS: u64 = 30_000;
@@ -49,7 +49,7 @@ pub fn safe_limit_bytes(container_bytes: u64) -> u64 {
 
 /// The bytes that a client with this much memory must move in [`PROGRESS_MS`].
 pub fn progress_bytes(client_bytes: usize) -> u64 {
-    (client_bytes as u64).div_ceil(SLIGHT_DIVISOR.cast_unsigned())
+    (client_bytes as u64).div_ceil(ALLOWANCE_DIVISOR.cast_unsigned())
 }
 
 /// `whole` × `part` ÷ `parts`.
@@ -134,13 +134,13 @@ impl Budget {
     /// The part of the margin that replication, loads and sweeps may use without an eviction. The rest is for clients.
     #[inline]
     pub fn overdraft(&self) -> i64 {
-        (self.margin() / 2).min(self.last_part())
+        (self.margin() / 2).min(self.last_eighth())
     }
 
     /// The bytes that a transaction or script may add whatever other clients do, so that it does not fail halfway.
     #[inline]
-    pub fn slight(&self) -> i64 {
-        (self.limit / SLIGHT_DIVISOR).max(SLIGHT_MIN_BYTES)
+    pub fn allowance(&self) -> i64 {
+        (self.limit / ALLOWANCE_DIVISOR).max(ALLOWANCE_MIN_BYTES)
     }
 
     /// See [`SHARE_PERCENT`].
@@ -149,9 +149,9 @@ impl Budget {
         self.limit / 100 * SHARE_PERCENT
     }
 
-    /// The last part of the limit. A cache that leaves less free counts as full.
+    /// The last eighth of the limit. A cache that leaves less free counts as full.
     #[inline]
-    pub fn last_part(&self) -> i64 {
+    pub fn last_eighth(&self) -> i64 {
         self.limit / MARGIN_DIVISOR
     }
 
@@ -167,14 +167,14 @@ impl Budget {
         self.data - self.limit
     }
 
-    /// Whether the data alone exceeds the ceiling. Only slight growth that cannot be evicted gets there.
+    /// Whether the data alone exceeds the ceiling. It gets there only by allowances, if no key can be evicted.
     pub fn is_above_ceiling(&self) -> bool {
         self.data > self.ceiling()
     }
 
-    /// Whether the data reaches into the [last part](Self::last_part).
+    /// Whether the data reaches into the [last eighth](Self::last_eighth).
     pub fn is_nearly_full(&self) -> bool {
-        self.excess() >= -self.last_part()
+        self.excess() >= -self.last_eighth()
     }
 
     /// The size above which data is evicted at once, whoever has added it. Of all clients, only the one with the turn can push it
@@ -212,7 +212,7 @@ impl Budget {
         let heap = if is_script { self.margin() / 2 } else { 0 };
         let taken = self.data + self.turn + heap + (self.clients - self.margin() / 2).max(0);
         // A result that is larger than the limit could never stay.
-        (self.ceiling() - taken).min(self.limit).max(self.slight() - earlier).max(0)
+        (self.ceiling() - taken).min(self.limit).max(self.allowance() - earlier).max(0)
     }
 
     /// The level after a load or a new copy has added `wanted`, so that clients' writes do not evict for it.
@@ -255,8 +255,9 @@ impl Budget {
     pub fn adjust(&self, situation: Situation, pressure: i64) -> Adjustment {
         let mut level = self.level.min(self.data);
         if pressure == 0 {
-            // A node below its own grant grows by a slight excess, which the primaries of its copies then free.
-            let granted = (self.data - situation.own_surplus).min(self.data.max(self.limit + self.slight()));
+            // A node below its own grant exceeds its limit by the allowance, which the primaries of its copies then free.
+            let granted =
+                (self.data - situation.own_surplus).min(self.data.max(self.limit + self.allowance()));
             level = level.max(self.limit).max(granted);
         }
         let overdraft = if situation.evicts { self.overdraft() } else { 0 };

@@ -223,7 +223,7 @@ fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
         *bytes = estimate.max(*bytes);
     }
     expansions.into_values().fold(written_bytes(transaction), usize::saturating_add)
-        > cx.hub.keyspace.ledger.budget().slight() as usize
+        > cx.hub.keyspace.ledger.budget().allowance() as usize
 }
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.

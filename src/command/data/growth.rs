@@ -169,7 +169,7 @@ fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // Keys that another thread drops from the table wait as invalidations until this request ends.
     let held_bytes = cx.hub.tracking.used_bytes() + cx.session.client.outbox_bytes();
     let is_full = limit_bytes != 0 && held_bytes > limit_bytes;
-    if is_full && cx.worker.growth.estimated_bytes > cx.hub.keyspace.ledger.budget().slight() as usize {
+    if is_full && cx.worker.growth.estimated_bytes > cx.hub.keyspace.ledger.budget().allowance() as usize {
         return Err(Error::Fixed("ERR the keys that this request would track exceed maxmemory-clients"));
     }
     Ok(())

@@ -164,7 +164,7 @@ impl Keyspace {
     pub(super) fn may_train_with(&self, state: &SharedState, used_bytes: u64) -> bool {
         let budget = self.ledger.budget();
         // Writes of pinned keys fail just before these fill their share, so they count a little more.
-        let pinned_bytes = self.pinned_bytes().cast_signed() + budget.slight();
+        let pinned_bytes = self.pinned_bytes().cast_signed() + budget.allowance();
         let is_half_full = used_bytes.cast_signed().max(pinned_bytes) >= budget.share();
         match state.mode {
             Mode::No | Mode::Always => false,
@@ -397,7 +397,7 @@ impl Keyspace {
         for _ in 0..slices {
             // The sweep does not keep up with the writes, or an operator has lowered the limit.
             let budget = self.ledger.budget();
-            if budget.data - self.compression.bytes().cast_signed() > budget.data_max() + budget.slight() {
+            if budget.data - self.compression.bytes().cast_signed() > budget.data_max() + budget.allowance() {
                 return false;
             }
             let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
@@ -430,7 +430,7 @@ impl Keyspace {
     /// Whether a read may make strings plain, which adds `bytes` of memory. That must never cause a write to be refused.
     pub fn has_room_to_expand(&self, bytes: usize) -> bool {
         let budget = self.ledger.budget();
-        let tolerated_bytes = if self.evicts_any_key() { budget.slight() } else { -budget.last_part() };
+        let tolerated_bytes = if self.evicts_any_key() { budget.allowance() } else { -budget.last_eighth() };
         budget.excess().saturating_add_unsigned(bytes as u64) < tolerated_bytes
     }
 

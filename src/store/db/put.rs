@@ -553,7 +553,8 @@ impl Db {
         self.has_changed |= self.expiry.bytes() != index_bytes;
     }
 
-    /// Records that a key has arrived in no particular order. A long one may be older than any short one, and so counts as that.
+    /// Gives a long key the oldest era, because a load or a copy brings keys in no particular order. It may be a page that any of
+    /// the short keys has invalidated, so it must leave before them.
     pub(crate) fn forget_order(&mut self, key: &Key<'_>) {
         if let Some(handle) = self.table.peek(key).filter(|&handle| !is_short(&self.table, handle)) {
             entry::set_era(self.table.arena.cell_mut(handle), self.eviction.eras.oldest_whole());

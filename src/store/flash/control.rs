@@ -118,7 +118,7 @@ impl Keyspace {
     /// Whether values that may not be evicted can return from the disk to memory.
     pub fn has_room_to_promote(&self) -> bool {
         let budget = self.ledger.budget();
-        budget.excess() < budget.slight() && !self.exceeds_pinned_share(0)
+        budget.excess() < budget.allowance() && !self.exceeds_pinned_share(0)
     }
 
     /// The most that maintenance may evict in its next step. It keeps to the pace of the disk, so that a large excess does not

@@ -53,7 +53,7 @@ impl Keyspace {
         }
         // Beyond their share, the databases leave room in which the other keys can grow.
         let live_bytes = self.used_bytes().saturating_sub(self.reusable_bytes()).cast_signed();
-        let beyond_room = live_bytes - budget.level.min(budget.limit - budget.last_part());
+        let beyond_room = live_bytes - budget.level.min(budget.limit - budget.last_eighth());
         // A small database must not lose keys because its neighbour is too large.
         let used_databases = database_shards.filter(|&other| self.live_bytes(other) > 0).count().max(1);
         let beyond_own_part = self.live_bytes(shard) - budget.share() / used_databases as i64;

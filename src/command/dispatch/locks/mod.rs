@@ -344,7 +344,7 @@ pub(crate) fn take_script_lock<'a>(cx: &mut Cx<'a>) -> Result<ScriptLockGuard<'a
     // The last holder may not have evicted for its writes yet, and this one needs the room below the ceiling.
     let keyspace = &cx.hub.keyspace;
     let budget = keyspace.ledger.budget();
-    if budget.data > budget.level + budget.slight() {
+    if budget.data > budget.level + budget.allowance() {
         let overflow_bytes = (budget.data - budget.level) as usize;
         let shard = cx.data.shard_map().any_shard(cx.now_ms);
         without_locks(cx, || keyspace.reclaimer(shard).after_write(overflow_bytes))?;
