@@ -119,7 +119,7 @@ impl Budget {
         Self { limit, level: limit, ..Self::default() }
     }
 
-    /// The room above the limit. Clients together may always have this much, and so may the heap of a script.
+    /// The room above the limit. Clients together may always have this much.
     #[inline]
     pub fn margin(&self) -> i64 {
         self.limit / MARGIN_DIVISOR + MARGIN_BYTES
@@ -272,6 +272,13 @@ impl Budget {
     /// The most memory of one request, or of one reply.
     pub fn request_max(&self) -> i64 {
         self.share().max(self.margin())
+    }
+
+    /// The most heap of a script. It can neither wait nor evict, so it may pass the ceiling by half of the margin.
+    #[inline]
+    pub fn heap_max(&self) -> i64 {
+        let room = (self.ceiling() - self.data - self.turn - self.clients).max(0);
+        (room + self.margin() / 2).min(self.margin())
     }
 
     /// The most memory of all clients together. It includes memory that the data leaves free.

@@ -31,11 +31,11 @@ pub trait Host {
     fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>, max_bytes: usize) -> Result<(), ScriptAbort>;
 
     /// Checks whether the script must end. The hook calls it at its [`pace`](crate::pace), and so do long-running
-    /// library functions.
+    /// library functions. `heap_bytes` is the present memory of the interpreter.
     ///
     /// # Errors
     /// The script must end.
-    fn checkpoint(&mut self) -> Result<(), ScriptAbort>;
+    fn checkpoint(&mut self, heap_bytes: usize) -> Result<(), ScriptAbort>;
 
     /// The monotonic time. The hook reads it every few instructions.
     fn now_ns(&self) -> u64;

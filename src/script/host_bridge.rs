@@ -335,10 +335,11 @@ impl HostBridge {
         if !self.is_open() {
             return self.check_aborted();
         }
-        if self.has_long_gc_pause.get() && lua.used_memory() > SMALL_HEAP_BYTES * 2 {
+        let heap_bytes = lua.used_memory();
+        if self.has_long_gc_pause.get() && heap_bytes > SMALL_HEAP_BYTES * 2 {
             self.set_long_gc_pause(lua, false);
         }
-        self.with_host(|host| host.checkpoint())
+        self.with_host(|host| host.checkpoint(heap_bytes))
     }
 
     /// Counts the memory that a caught error has outside of the heap. A very long error ends the script.

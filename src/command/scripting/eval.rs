@@ -182,7 +182,7 @@ fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: boo
         return Err(Error::NoScript);
     }
     let (keys, argv) = parse_keys_and_argv(args, 2, Error::NotAnInteger)?;
-    let limit_bytes = cx.worker.config().lua_limit_bytes() as usize;
+    let limit_bytes = cx.hub.heap_limit_bytes(cx.worker.config());
     let now_ns = cx.worker.last_end_ns;
     with_cache(cx, |cx, cache| {
         let script = match by_digest {

@@ -364,7 +364,10 @@ impl Host for ScriptHost<'_, '_, '_> {
         Ok(())
     }
 
-    fn checkpoint(&mut self) -> Result<(), ScriptAbort> {
+    fn checkpoint(&mut self, heap_bytes: usize) -> Result<(), ScriptAbort> {
+        if self.script_run.has_script_lock() {
+            self.cx.hub.scripting.script_lock.report_heap(heap_bytes);
+        }
         match self.script_run.checkpoint(self.cx) {
             Ok(()) => Ok(()),
             Err(stop) => Err(self.abort(stop)),

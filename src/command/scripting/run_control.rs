@@ -138,7 +138,7 @@ impl<'a> ScriptRun<'a> {
         Ok(script_run)
     }
 
-    fn has_script_lock(&self) -> bool {
+    pub(crate) fn has_script_lock(&self) -> bool {
         self.script_lock.is_some() || self.is_in_transaction
     }
 

@@ -18,7 +18,7 @@ use crate::clients::{Client, flag};
 use crate::events::action::Cause;
 use larder_base::budget::{Budget, UNLIMITED};
 use larder_config::Config;
-use larder_config::buffer_limits::ClientsLimit;
+use larder_config::buffer_limits::{ClientsLimit, ScriptsLimit};
 
 /// The present bounds for clients, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +70,19 @@ impl Hub {
         self.reply_limit_bytes(config).max(config.clients_limit_bytes() as usize)
     }
 
+    /// The most heap for a script that begins now.
+    #[inline]
+    pub fn heap_limit_bytes(&self, config: &Config) -> usize {
+        let limit_bytes = config.lua_limit_bytes() as usize;
+        if config.lua_memory_limit != ScriptsLimit::default() {
+            return limit_bytes;
+        }
+        // The ledger may still have the heap of the last script.
+        let budget =
+            Budget { clients: self.clients.memory.bytes().cast_signed(), ..self.keyspace.ledger.budget() };
+        limit_bytes.min(budget.heap_max() as usize)
+    }
+
     /// Updates a client's share of the sum, which may evict it or others. Returns whether it has a share.
     pub fn count_client_memory(&self, client: &Client, config: &Config) -> bool {
         let before = client.counted_bytes();
@@ -86,7 +99,8 @@ impl Hub {
         memory.lent_values.find_orphans();
         let bounds = self.client_bounds(config);
         let bytes = memory.bytes().cast_signed();
-        self.keyspace.ledger.set_clients(bytes + memory.lua_bytes.load(Relaxed).cast_signed());
+        let lua_bytes = memory.lua_bytes.load(Relaxed) + self.scripting.script_lock.heap_bytes() as u64;
+        self.keyspace.ledger.set_clients(bytes + lua_bytes.cast_signed());
         memory.free_bytes.store(
             (bounds.room + self.keyspace.ledger.budget().margin() / 2).clamp(0, UNLIMITED) as usize,
             Relaxed,

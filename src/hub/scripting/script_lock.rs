@@ -6,7 +6,7 @@
 //!
 //! The script lock comes before the shards in the order of locks.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::Hub;
@@ -22,9 +22,21 @@ pub struct ScriptLock {
     mutex: Mutex<()>,
     /// The holder takes long, so other requests are retried later, and their threads do not wait.
     is_long: AtomicBool,
+    heap_bytes: AtomicUsize,
 }
 
 impl ScriptLock {
+    /// Records the heap of the holder for the ledger. Other scripts are short, and their interpreters report after the run.
+    #[inline]
+    pub fn report_heap(&self, bytes: usize) {
+        self.heap_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The last reported heap of the present holder, or 0.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.heap_bytes.load(Ordering::Relaxed)
+    }
+
     /// Tells other threads not to wait for the present holder.
     pub fn mark_long(&self) {
         self.is_long.store(true, Ordering::Relaxed);
@@ -64,6 +76,7 @@ impl<'a> ScriptLockGuard<'a> {
 impl Drop for ScriptLockGuard<'_> {
     #[inline]
     fn drop(&mut self) {
+        self.hub.scripting.script_lock.report_heap(0);
         let is_long = &self.hub.scripting.script_lock.is_long;
         if is_long.load(Ordering::Relaxed) {
             is_long.store(false, Ordering::Relaxed);

@@ -41,7 +41,7 @@ impl Host for MockHost {
         Ok(())
     }
 
-    fn checkpoint(&mut self) -> Result<(), ScriptAbort> {
+    fn checkpoint(&mut self, _: usize) -> Result<(), ScriptAbort> {
         match &mut self.checkpoints_left {
             Some(0) => Err(ScriptAbort { error: "ERR killed".into() }),
             Some(left) => {

@@ -123,7 +123,8 @@ impl Connection {
         }
         budget.reads -= 1;
         let step = self.input_growth_bytes();
-        if step != 0 || self.movable.ticket.as_ref().is_some_and(Ticket::has_turn) {
+        let has_turn = self.movable.ticket.as_ref().is_some_and(Ticket::has_turn);
+        if step != 0 || has_turn {
             if let Err(next) = self.take_input_memory(cx, scratch, step) {
                 return next;
             }
@@ -136,6 +137,11 @@ impl Connection {
                 self.count_read(&scratch.worker, length);
                 self.movable.missing_bytes = self.movable.missing_bytes.saturating_sub(length);
                 self.publish_input_size();
+                // Keys are evicted as this buffer fills, and their pages must be released at the same pace.
+                if has_turn {
+                    let WorkerLocal { hub, state, .. } = &mut scratch.worker;
+                    hub.process.resident.count_write(&hub.keyspace, &mut state.turnover, length);
+                }
                 self.check_query_limit(cx, scratch)
             }
             Poll::Ready(end) => self.on_read_end(end),

@@ -47,7 +47,7 @@ impl Host for StoppingHost {
         if &args[0] == b"stop" { self.stop() } else { Ok(()) }
     }
 
-    fn checkpoint(&mut self) -> Result<(), ScriptAbort> {
+    fn checkpoint(&mut self, _: usize) -> Result<(), ScriptAbort> {
         let Some(left) = self.checkpoints_left.checked_sub(1) else { return self.stop() };
         self.checkpoints_left = left;
         Ok(())

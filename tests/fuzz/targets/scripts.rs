@@ -77,7 +77,7 @@ impl Host for RecordingHost {
         Ok(())
     }
 
-    fn checkpoint(&mut self) -> Result<(), ScriptAbort> {
+    fn checkpoint(&mut self, _: usize) -> Result<(), ScriptAbort> {
         Ok(())
     }
 

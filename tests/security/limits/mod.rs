@@ -6,6 +6,7 @@
 mod fragmentation;
 mod freed_pages;
 mod growth;
+mod together;
 mod ways;
 
 use std::fs;

@@ -139,7 +139,7 @@ impl FunctionCache {
     /// # Errors
     /// Out of memory.
     pub(crate) fn interpreter(&mut self, cx: &mut Cx<'_>) -> Result<&mut FunctionInterpreter, Error> {
-        let limit_bytes = cx.worker.config().lua_limit_bytes() as usize;
+        let limit_bytes = cx.hub.heap_limit_bytes(cx.worker.config());
         if self.interpreter.is_none() {
             let version = cx.worker.config().redis_version;
             self.interpreter =
@@ -211,7 +211,7 @@ impl Host for LoadHost {
         Ok(())
     }
 
-    fn checkpoint(&mut self) -> Result<(), ScriptAbort> {
+    fn checkpoint(&mut self, _: usize) -> Result<(), ScriptAbort> {
         if self.now_ns() < self.deadline_ns {
             Ok(())
         } else {
