@@ -85,6 +85,8 @@ pub mod flag {
     pub const SENTINEL_PORT: u32 = 1 << 20;
     /// Follows redirects for database slots, so it may select a database on the client port (`CLIENT CAPA databases`).
     pub const KNOWS_DATABASES: u32 = 1 << 21;
+    /// Its replies wait for replicas, or its requests for their execution. So it is the server that must make progress.
+    pub const AWAITS_SERVER: u32 = 1 << 22;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.

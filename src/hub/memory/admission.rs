@@ -268,7 +268,7 @@ impl Hub {
             let bytes = client.memory_bytes().max(client.unsent_bytes() as usize);
             let is_served = client.has(flag::BLOCKED) || client.gateway_bytes.load(Relaxed) != 0;
             let awaits_server = waiting.contains_key(&client.id) || is_served && client.unsent_bytes() == 0;
-            if bytes <= READ_BYTES || client.has(flag::LINK) || awaits_server {
+            if bytes <= READ_BYTES || client.has(flag::LINK | flag::AWAITS_SERVER) || awaits_server {
                 continue;
             }
             let moved_bytes = client.net_input_bytes.get() + client.net_output_bytes.get();

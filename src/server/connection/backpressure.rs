@@ -140,8 +140,11 @@ impl Connection {
         let client = &self.guard.client;
         let is_in_handshake = self.stream.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
+        let awaits_server =
+            self.movable.held.is_some() || self.movable.unsent.is_none() && self.has_request();
+        client.set(flag::AWAITS_SERVER, awaits_server);
         let has_share = worker.hub.count_client_memory(client, worker.state.config());
-        self.must_report = has_share || has_ticket || has_cold_reads || is_in_handshake;
+        self.must_report = has_share || has_ticket || has_cold_reads || is_in_handshake || awaits_server;
     }
 
     /// Updates the bytes of the client's reads from the flash tier. Returns whether it has any.

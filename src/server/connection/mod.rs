@@ -268,7 +268,7 @@ impl Connection {
         }
         // Complete requests run before the end of the input closes the connection. An incomplete one is scanned again
         // only when its missing bytes have arrived.
-        if self.movable.consumed < self.movable.input.len() && self.movable.missing_bytes == 0 {
+        if self.has_request() {
             return self.execute_buffered(cx, scratch, budget);
         }
         if self.movable.input_ended {

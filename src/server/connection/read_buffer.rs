@@ -209,6 +209,12 @@ impl Connection {
         capacity - length
     }
 
+    /// Whether the buffer has input that may be a complete request.
+    #[inline]
+    pub(super) fn has_request(&self) -> bool {
+        self.movable.consumed < self.movable.input.len() && self.movable.missing_bytes == 0
+    }
+
     /// Whether the client has much memory in requests that were read, and that its next ones would add to.
     #[inline]
     pub(super) fn keeps_requests(&self) -> bool {
