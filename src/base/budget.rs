@@ -222,7 +222,9 @@ impl Budget {
 
     /// Whether a new copy fits without an eviction. It may use the overdraft only if all `planned` copies fit into half of that.
     pub fn admits_copy(&self, bytes: i64, planned: i64) -> bool {
-        bytes <= -self.excess() || bytes.max(planned) <= self.overdraft() / 2 - self.excess()
+        // The data of a full node dips now and then. Copies that filled each dip would displace its keys little by little.
+        bytes + self.allowance() <= -self.excess()
+            || bytes.max(planned) <= self.overdraft() / 2 - self.excess()
     }
 
     /// Whether the copies would soon be dropped if they grew further. This node may evict `evictable`, or nothing by its policy.

@@ -496,12 +496,9 @@ impl Cluster {
             let ids = running.iter().map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text()));
             let Some(ids) = ids.collect::<Option<HashSet<String>>>() else { return false };
             // A node shows a new table a moment before it serves its new slots and counts their keys.
-            let serves_its_slots = |info: String| {
-                field_of(&info, "cluster_slots_served") == field_of(&info, "cluster_slots_owned")
-            };
             running.iter().all(|number| self.has_settled_members(*number, &ids))
                 && self.nodes_agree()
-                && running.iter().all(|number| serves_its_slots(self.info_text(*number)))
+                && running.iter().all(|number| self.serves_its_slots(*number))
         })
     }
 
@@ -548,6 +545,12 @@ impl Cluster {
         self.members(number)
             .iter()
             .any(|member| member.id == id && member.is_absent && member.slots.is_empty())
+    }
+
+    /// Whether a node serves all slots that its table gives it.
+    pub fn serves_its_slots(&self, number: usize) -> bool {
+        let info = self.info_text(number);
+        field_of(&info, "cluster_slots_served") == field_of(&info, "cluster_slots_owned")
     }
 
     /// The id of a running node.

@@ -153,6 +153,10 @@ impl Fifo {
 
     /// Moves the entry that was just pushed forward, so that about `position` entries are before it.
     pub(crate) fn move_last(&mut self, arena: &mut Arena, mut position: usize) {
+        // A queue that begins with such entries first needs segments to sort them into.
+        if self.segments.len() - self.vacant.len() < SEGMENT_SHARE {
+            return self.add_segment(arena);
+        }
         // The work on a segment grows with its size, so a full one passes the entry on.
         let live_max = 4 * (self.entries / SEGMENT_SHARE).max(SEGMENT_HANDLES_MIN);
         let mut segment_id = self.oldest;
@@ -168,6 +172,10 @@ impl Fifo {
         let Some(handle) = youngest.handles.pop() else { return };
         youngest.live -= 1;
         self.add_to_segment(arena, handle, segment_id);
+        // An insertion would move the rest of the segment. This way, the displaced entry only stays a little longer.
+        let FifoSegment { handles, consumed, .. } = &mut self.segments[segment_id as usize];
+        let last = handles.len() - 1;
+        handles.swap((*consumed + position).min(last), last);
     }
 
     #[inline(always)]

@@ -438,6 +438,14 @@ mod tests {
         assert!(keyspace.slot_len(slot_of(b"{copy}")) >= 2000);
     }
 
+    fn take_over(keyspace: &Keyspace, tag: &str) {
+        keyspace.with_slot(slot_of(tag.as_bytes()), |db, slot| {
+            SlotRole::new(db, slot).show();
+            while Evictor::new(db).rebuild_queues_slice() {}
+            db.validate();
+        });
+    }
+
     #[test]
     fn keys_that_were_taken_over_leave_with_the_own_keys_of_their_age() {
         let keyspace = cache(0, Policy::AllkeysLru);
@@ -447,16 +455,26 @@ mod tests {
                 set(&keyspace, name.as_bytes(), &VALUE, ExpiryUpdate::Clear, START_MS + 10 * number);
             }
         }
-        keyspace.with_slot(slot_of(b"{copy}"), |db, slot| {
-            SlotRole::new(db, slot).show();
-            while Evictor::new(db).rebuild_queues_slice() {}
-            db.validate();
-        });
+        take_over(&keyspace, "{copy}");
         write(&keyspace, "new", 0..4500, HOUR_MS);
         for prefix in ["own", "{copy}"] {
             assert_eq!(read(&keyspace, prefix, 0..500), 0, "{prefix}");
             assert_eq!(read(&keyspace, prefix, 2500..3000), 500, "{prefix}");
         }
+    }
+
+    #[test]
+    fn slots_that_arrive_one_after_the_other_lose_keys_alike() {
+        let keyspace = cache(0, Policy::AllkeysLru);
+        let tags = ["{a}", "{b}", "{c}", "{d}"];
+        for tag in tags {
+            keyspace.set_replica_slot(slot_of(tag.as_bytes()), true);
+            write(&keyspace, tag, 0..1500, HOUR_MS);
+            take_over(&keyspace, tag);
+        }
+        write(&keyspace, "new", 0..4500, HOUR_MS);
+        let left = tags.map(|tag| read(&keyspace, tag, 0..1500));
+        assert!(left.iter().all(|keys| *keys < 1200 && keys.abs_diff(left[0]) < 150), "{left:?}");
     }
 
     #[test]

@@ -25,8 +25,8 @@ use larder_base::slot::Slot;
 /// Length of the open changeset from which the log is dropped: a replica could not hold the atomic batch. A single change may
 /// be longer.
 pub(crate) const ATOMIC_BATCH_BYTES_MAX: usize = 64 << 20;
-/// Larger buffers are not kept for the next changeset.
-const RETAINED_BYTES_MAX: usize = 256 * 1024;
+/// Larger buffers are not kept for the next changeset, because they would take the room of keys.
+const RETAINED_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a node. Otherwise
 /// each short delay of a replica would make a full node evict keys, although its data does not grow.
 const UNCOUNTED_BYTES_PER_SLOT: usize = 128;

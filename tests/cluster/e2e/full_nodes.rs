@@ -50,7 +50,10 @@ fn keep_keys_through_changes(flags: &[&str]) {
         };
         let victim = cluster.id(2);
         cluster.kill(2);
-        cluster.wait("the failover", || (0..2).all(|number| cluster.has_failed_over(number, &victim)));
+        // A node shows the new table a moment before it counts the keys of its new slots.
+        cluster.wait("the failover", || {
+            (0..2).all(|number| cluster.has_failed_over(number, &victim) && cluster.serves_its_slots(number))
+        });
         check(&cluster, "a crash");
         cluster.run(2, 3);
         cluster.wait_ok();
