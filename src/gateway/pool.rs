@@ -201,18 +201,18 @@ impl UpstreamPool {
         self.shared.borrow().values().any(|upstream| upstream.is_silent(now_ns))
     }
 
-    /// Closes upstreams that are unused, or whose node is silent or has left the cluster.
+    /// Closes upstreams that are unused, or whose node is silent, has restarted or has left the cluster.
     pub(crate) fn close_stale(&self) {
         let view = self.hub.cluster.router.view();
         let now_ns = self.hub.clock.mono_ns();
         let is_usable = |upstream: &Upstream| {
             // A member behind a broken link answers no more than one that has left.
             let is_reachable = !self.hub.cluster.gateway_links.is_unreachable(upstream.address());
-            let is_same_address = |member: &Member| is_reachable && member.peer_address == upstream.address();
-            let is_member = view.table.present().any(is_same_address);
+            let is_peer = |member: &Member| is_reachable && upstream.leads_to(member);
+            let is_member = view.table.present().any(is_peer);
             let is_unusable = match upstream.awaited_slot() {
                 Some(slot) => {
-                    upstream.is_wait_overdue(now_ns, view.owner(slot).is_some_and(is_same_address), is_member)
+                    upstream.is_wait_overdue(now_ns, view.owner(slot).is_some_and(is_peer), is_member)
                 }
                 None => upstream.is_stale(now_ns, is_member),
             };

@@ -10,12 +10,15 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use larder_base::limits::{GATEWAY_READ_BYTES, PEER_READ_BYTES};
+use larder_cluster::id::NodeProcess;
 use larder_hub::cluster::links::{Link, LinkCipher};
 use larder_net::transport::Transport;
 
 /// An encrypted link to or from another node. Written bytes need a flush. Only reads notice a new cluster secret.
 pub struct LinkSocket {
     pub transport: Transport,
+    /// The process at the other end.
+    pub(crate) peer: NodeProcess,
     cipher: Box<dyn LinkCipher>,
     /// The start of an incomplete frame.
     input: Vec<u8>,
@@ -31,6 +34,7 @@ impl LinkSocket {
     pub fn new(link: Link) -> Box<Self> {
         Box::new(Self {
             transport: link.socket,
+            peer: link.node,
             cipher: link.cipher,
             input: Vec::new(),
             plaintext: Vec::new(),

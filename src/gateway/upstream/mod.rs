@@ -51,6 +51,8 @@ use larder_base::limits::{
     GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
 };
 use larder_base::slot::Slot;
+use larder_cluster::id::NodeProcess;
+use larder_cluster::slot_table::Member;
 use larder_command::core::link::stamp::Stamp;
 use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
 use larder_hub::Hub;
@@ -153,6 +155,8 @@ struct UpstreamState {
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
     refusal_acks: u64,
+    /// The process at the other end, once it is known.
+    peer: Option<NodeProcess>,
     is_connected: bool,
     closed: bool,
 }
@@ -204,6 +208,14 @@ impl Upstream {
     /// Peer address of the other node.
     pub(crate) fn address(&self) -> SocketAddr {
         self.key.address
+    }
+
+    /// Whether this member is at the other end. A machine that loses power closes no link, and its next process has the same
+    /// address.
+    pub(crate) fn leads_to(&self, member: &Member) -> bool {
+        // A link can reach a new process before the table lists it.
+        let is_current = |peer: NodeProcess| peer.id == member.id && peer.incarnation >= member.incarnation;
+        member.peer_address == self.key.address && self.state.borrow().peer.is_none_or(is_current)
     }
 
     /// Its node, protocol version and database.
@@ -523,8 +535,7 @@ impl Upstream {
         drop(state);
         self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
         let view = self.hub.cluster.router.view();
-        let may_still_run =
-            !is_closed_by_peer && view.table.present().any(|member| member.peer_address == self.key.address);
+        let may_still_run = !is_closed_by_peer && view.table.present().any(|member| self.leads_to(member));
         for InFlight { call, start, .. } in in_flight {
             let Some(call) = call else { continue };
             // One written byte is enough to count as sent, because a part may consist of several requests.

@@ -45,6 +45,7 @@ async fn serve(upstream: &Upstream) -> io::Result<()> {
 async fn open(upstream: &Upstream) -> io::Result<Box<LinkSocket>> {
     let hub = &upstream.hub;
     let mut stream = connect(hub, upstream.address()).await?;
+    upstream.state.borrow_mut().peer = Some(stream.peer);
     // A reading that has waited for a busy worker would hide the same wait of the requests behind it.
     for _ in 0..2 {
         let now_ms = hub.clock.mono_ms();

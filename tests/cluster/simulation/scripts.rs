@@ -46,6 +46,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::keyspace_events_of_other_nodes_do_not_reach_the_client_port, 1),
     script!(gateway::a_gateway_that_only_lacks_its_lease_keeps_its_clients, 4),
     script!(gateway::a_blocked_command_blocks_again_at_the_next_owner, 16),
+    script!(gateway::no_request_waits_for_a_process_that_has_lost_power, 4),
     script!(gateway::idempotent_writes_are_repeated_in_order, 16),
     script!(gateway::other_writes_close_the_connection_after_the_earlier_replies, 16),
     script!(gateway::no_write_is_repeated_if_all_wait_for_replicas, 4),

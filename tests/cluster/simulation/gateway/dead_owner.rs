@@ -21,6 +21,28 @@ pub fn a_blocked_command_blocks_again_at_the_next_owner(seed: u64) {
     assert_eq!(scenario.reply(&mut worker), format!(r#"["{queue}", "job"]"#));
 }
 
+/// The owner returns before it is declared dead. Its old kernel has acknowledged the requests, so no reset ends their links.
+pub fn no_request_waits_for_a_process_that_has_lost_power(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let tag = scenario.tag_of(scenario.victim);
+    let [mut worker, mut writer] = [(); 2].map(|()| scenario.connect(scenario.survivors[0]));
+    worker.send(&format!("BRPOP {tag} 0"));
+    scenario.check(&mut writer, &format!("SET {tag}page old"), &["OK"]);
+    scenario.world.pass(DELIVERY_MS);
+    scenario.world.hosts[scenario.victim].is_busy = true;
+    writer.send(&format!("SET {tag}page new"));
+    scenario.world.pass(DELIVERY_MS);
+    scenario.cut_power();
+    scenario.world.hosts[scenario.victim].is_busy = false;
+    scenario.restart();
+    let began_ms = scenario.world.now_ms();
+    assert_eq!(scenario.reply(&mut writer), "OK");
+    scenario.check_at_survivor(&format!("GET {tag}page\nLPUSH {tag} job"), &[r#""new""#, "1"]);
+    assert_eq!(scenario.reply(&mut worker), format!(r#"["{tag}", "job"]"#));
+    let took_ms = scenario.world.now_ms() - began_ms;
+    assert!(took_ms < FREEZE_MS, "the clients have waited for {took_ms} ms");
+}
+
 /// Lets the victim fail with each pipeline in flight, on a connection of its own, and compares the replies. `@` is a hash
 /// tag of the victim, and `%` one of the gateway's node.
 fn fail_in_flight(scenario: &mut Scenario, pipelines: &[(&str, &[&str])]) {

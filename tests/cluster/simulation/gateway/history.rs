@@ -1,7 +1,7 @@
 //! The history checker for impatient cache clients, with the default `cluster-write-acks`.
 //!
 //! Each client has a key of its own, and sends one request at a time to any gateway. After a timeout or a closed connection,
-//! it goes on at another one. Its values count upwards. One node after the other is killed or frozen.
+//! it goes on at another one. Its values count upwards. One node after the other is killed, loses power or is frozen.
 //!
 //! - G1: no read returns a value from before an acknowledged overwrite or deletion. So no crash undoes such a write, and no
 //!   write of a dead gateway or of a client that has left overtakes it.
@@ -13,14 +13,14 @@ use std::task::Poll;
 use larder::base::rng::Rng;
 
 use super::connection::Connection;
-use super::{FREEZE_MS, Scenario};
+use super::{DELIVERY_MS, FREEZE_MS, Scenario};
 use crate::frame::Frame;
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{SETTLE_MS, World, case_of};
 
 const CLIENTS: u64 = 48;
 const FAULTS: usize = 2;
-/// Time before a crash from which the messages of the victim wait until its restart.
+/// Time before a crash from which the messages of the victim wait until its restart, or are lost with its power.
 const UNSENT_MS: u64 = 30;
 
 /// A request without a reply.
@@ -117,6 +117,26 @@ fn run_clients(scenario: &mut Scenario, clients: &mut [CacheClient], for_ms: u64
     }
 }
 
+/// Kills the victim's process, or cuts the power of its machine.
+fn crash(scenario: &mut Scenario, clients: &mut [CacheClient]) {
+    let loses_power = scenario.world.rng.below(2) == 0;
+    if loses_power {
+        // Gateways stop writing to a worker that hangs. TCP then has nothing to repeat, and gets no reset after the restart.
+        let hang_ms = scenario.world.rng.below(2 * DELIVERY_MS);
+        scenario.world.hosts[scenario.victim].is_busy = true;
+        run_clients(scenario, clients, hang_ms);
+        scenario.world.hosts[scenario.victim].is_busy = false;
+    }
+    // Otherwise the replicas would get all that the victim has sent, and no crash could undo a write.
+    scenario.hold_messages();
+    run_clients(scenario, clients, UNSENT_MS);
+    if loses_power {
+        scenario.cut_power();
+    } else {
+        scenario.fail();
+    }
+}
+
 pub fn impatient_clients_never_read_an_old_value(seed: u64) {
     let mut scenario = Scenario::new(seed);
     for fault in 0..FAULTS {
@@ -138,18 +158,14 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
         };
         let mut clients: Vec<CacheClient> = (0..CLIENTS).map(new_client).collect();
         run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS / 4);
-        assert!(clients.iter().all(|client| client.acknowledged > 0));
+        assert!(
+            clients.iter().all(|client| client.acknowledged > 0),
+            "a healthy cluster answers every client"
+        );
         // A short freeze causes no failover.
         let outage_ms = scenario.world.rng.below(FREEZE_MS);
-        let [victim, others @ ..] = [scenario.victim, scenario.survivors[0], scenario.survivors[1]]
-            .map(|number| scenario.world.hosts[number].name.clone());
         if scenario.kills {
-            // Otherwise the replicas would get all that the victim has sent, and no crash could undo a write.
-            for other in &others {
-                scenario.world.sim.hold(victim.as_str(), other.as_str());
-            }
-            run_clients(&mut scenario, &mut clients, UNSENT_MS);
-            scenario.fail();
+            crash(&mut scenario, &mut clients);
         } else {
             // Only a node that is declared dead can know that such clients have left. A suspended machine accepts no new ones.
             for client in &mut clients {
@@ -159,10 +175,7 @@ pub fn impatient_clients_never_read_an_old_value(seed: u64) {
         }
         run_clients(&mut scenario, &mut clients, outage_ms);
         if scenario.kills {
-            for other in &others {
-                scenario.world.sim.release(victim.as_str(), other.as_str());
-            }
-            scenario.world.hosts[scenario.victim].restart(&mut scenario.world.sim);
+            scenario.restart();
         }
         run_clients(&mut scenario, &mut clients, NODE_TIMEOUT_MS);
         scenario.world.settle(SETTLE_MS);

@@ -128,6 +128,33 @@ impl Scenario {
         }
     }
 
+    /// Lets the messages to and from the victim wait until [`Self::restart`].
+    fn hold_messages(&mut self) {
+        let World { sim, hosts, .. } = &mut self.world;
+        for other in &self.survivors {
+            sim.hold(hosts[self.victim].name.as_str(), hosts[*other].name.as_str());
+        }
+    }
+
+    /// Kills the victim with its kernel: its waiting messages are lost, and it closes no connection.
+    ///
+    /// The messages of the others only wait, because TCP repeats them until the new kernel answers with a reset. A connection
+    /// whose bytes have all arrived learns nothing.
+    fn cut_power(&mut self) {
+        self.hold_messages();
+        self.world.hosts[self.victim].crash(&mut self.world.sim);
+        self.world.drop_messages(&[self.victim], &self.survivors);
+    }
+
+    /// Starts a killed victim again, and delivers the messages that have waited.
+    fn restart(&mut self) {
+        let World { sim, hosts, .. } = &mut self.world;
+        for other in &self.survivors {
+            sim.release(hosts[self.victim].name.as_str(), hosts[*other].name.as_str());
+        }
+        hosts[self.victim].restart(sim);
+    }
+
     fn wait_for_failover(&mut self) {
         self.world.wait(FREEZE_MS, "the survivors serve all slots", |world| world.serve_all(&self.survivors));
     }
