@@ -78,7 +78,7 @@ impl CacheClient {
             Poll::Pending | Poll::Ready(None) => {
                 let stays_open = std::mem::take(&mut self.leaves_silently) && self.gateway == victim;
                 self.left_open.extend(self.connection.take().filter(|_| stays_open));
-                self.has_quit = self.quits;
+                self.has_quit |= self.quits && self.left_open.is_empty();
                 if request.writes && self.gateway != victim {
                     self.abandoned = self.sent;
                 }
@@ -94,6 +94,8 @@ impl CacheClient {
         assert!(!reply.starts_with('-'), "G3, {}: {reply}", self.key);
         if writes {
             self.acknowledged = self.sent;
+            // The request at the frozen gateway now has a write to undo. Further ones would hide that.
+            self.has_quit |= !self.left_open.is_empty();
         } else {
             self.check_value(&reply, self.acknowledged, "G1");
         }
