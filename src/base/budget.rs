@@ -276,6 +276,11 @@ impl Budget {
         self.share().max(self.margin())
     }
 
+    /// The longest argument of a command that stores nothing. No key is evicted for it.
+    pub fn unstored_argument_max(&self) -> i64 {
+        self.clients_max() - self.margin() / 2
+    }
+
     /// The most heap of a script. It can neither wait nor evict, so it may pass the ceiling by half of the margin.
     #[inline]
     pub fn heap_max(&self) -> i64 {
@@ -293,8 +298,20 @@ impl Budget {
     /// memory that cannot wait, such as messages and the replies of writes.
     #[inline]
     pub fn room_for_clients(&self) -> i64 {
-        let beside_turn = Self { data: self.data + self.turn, ..*self };
-        beside_turn.clients_max() - self.margin() / 2 - self.clients
+        // Commands copy their arguments and replies without asking, so most of the free memory stays free for that.
+        self.margin() / 2 + self.free() / 4 - self.clients
+    }
+
+    /// The bytes that clients may take without asking until one of them is disconnected.
+    #[inline]
+    pub fn room_without_asking(&self) -> i64 {
+        self.margin() + self.free().min(self.share()) - self.clients
+    }
+
+    /// The part of the limit that neither the data nor the turn takes.
+    #[inline]
+    fn free(&self) -> i64 {
+        (self.limit - self.data - self.turn).max(0)
     }
 }
 

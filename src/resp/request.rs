@@ -137,7 +137,7 @@ impl Scanner {
         }
     }
 
-    /// The arguments of the request that the last scan found in `buf`.
+    /// The arguments of the request that the last scan found in `buf`. If it ended in a bulk string, those before that.
     #[inline]
     pub fn args<'a>(&'a self, buf: &'a [u8]) -> Args<'a> {
         let bytes = if self.inline { &self.words } else { buf };

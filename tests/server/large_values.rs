@@ -274,3 +274,43 @@ fn a_pause_of_writes_delays_no_large_read() {
     client.send_raw(&request);
     assert_eq!(client.receive().items().len(), 1200);
 }
+
+#[test]
+fn no_key_is_evicted_for_an_argument_that_will_not_be_stored() {
+    let (server, _) = full_server(0);
+    let mut observer = server.connect();
+    observer.check("ACL SETUSER reader on nopass ~* +@read +watch", "OK");
+    let keys = observer.line("DBSIZE").integer();
+    for request in [set_request("key", 60 * MEGABYTE), encode(&["WATCH", &"k".repeat(60 * MEGABYTE)])] {
+        let mut client = server.connect();
+        client.check("AUTH reader any", "OK");
+        client.send_raw(&request);
+        assert!(client.receive().is_error());
+        assert!(observer.line("DBSIZE").integer() >= keys - 2);
+    }
+}
+
+#[test]
+fn the_turn_ends_although_the_next_request_has_begun() {
+    let server = Server::start(&["--maxmemory", "64mb", "--maxmemory-clients", "2mb"]);
+    let mut observer = server.connect();
+    // A blocked client takes all the room, and is never disconnected for a lack of progress.
+    let mut blocked = server.connect();
+    blocked.send(&["BLPOP", &"k".repeat(600_000), "0"]);
+    wait_until("it holds the memory", || {
+        count(&mut observer, "blocked_clients") == 1 && count(&mut observer, "mem_ledger_clients") > MEGABYTE
+    });
+    let mut streaming = server.connect();
+    let name = "k".repeat(1000);
+    streaming.send_raw(
+        &[
+            encode(&[vec!["EXISTS"], vec![&name; 1200]].concat()),
+            set_request("next", 100_000)[..90_000].to_vec(),
+        ]
+        .concat(),
+    );
+    streaming.expect("0");
+    observer.send_raw(&set_request("key", 2 * MEGABYTE));
+    observer.expect("OK");
+    assert_no_client_was_evicted(&server);
+}

@@ -7,7 +7,7 @@ use crate::core::context::WorkerState;
 use crate::core::keys;
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, Session};
-use crate::core::spec::flags::NO_AUTH;
+use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NO_AUTH};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
 use crate::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
 use crate::dispatch::redact::REDACTED;
@@ -231,6 +231,14 @@ pub(super) fn record_denial(
 pub(crate) fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let named = script_user(session).map(|name| hub.security.users.get(name).unwrap_or_default());
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
+}
+
+/// Whether a command with this name may store or publish its arguments, and the session's user may run it.
+pub fn may_store(session: &Session, name: &[u8]) -> bool {
+    let Some(command) = registry::table().find(name) else { return false };
+    let spec = command.spec;
+    let is_permitted = |user: &User| user.all_selectors().any(|selector| selector.has_command(command.id));
+    (spec.has(DENYOOM) || spec.has(MAY_REPLICATE)) && session.login.user.as_deref().is_none_or(is_permitted)
 }
 
 /// The user whose permissions apply to the session's commands; `None` if there is no restriction.

@@ -36,6 +36,17 @@ pub enum Purpose {
     Reply,
 }
 
+impl Purpose {
+    /// The room with which a client may take `bytes` without the turn. A command may copy its request twice without asking, as a
+    /// script does into its heap and its reply.
+    fn needed_room(self, bytes: usize) -> i64 {
+        match self {
+            Self::Input => 3 * bytes as i64,
+            Self::Reply => bytes as i64,
+        }
+    }
+}
+
 /// The clients that wait for memory or have the turn.
 #[derive(Debug, Default)]
 pub struct Admissions {
@@ -148,7 +159,9 @@ impl Ticket {
     /// Follows the client's memory as it falls. The turn lasts until that fits beside the others, or is back where it was.
     fn keeps_turn(&self, config: &Config) -> bool {
         let bytes = self.client.memory_bytes();
-        let is_back = self.client.commands.get() != self.first_commands && bytes <= self.first_bytes;
+        // A client that streams requests always has the start of the next one, and room for one more read.
+        let usual_bytes = self.first_bytes.max(2 * READ_BYTES);
+        let is_back = self.client.commands.get() != self.first_commands && bytes <= usual_bytes;
         let room_bytes = self.hub.client_bounds(config).room.max(READ_BYTES as i64);
         self.set_turn(bytes.clamp(1, self.client.turn_bytes.load(Relaxed)), 0);
         !is_back && bytes as i64 > room_bytes
@@ -184,7 +197,7 @@ impl Ticket {
         self.is_waiting =
             queue.head != Some(self.number) || self.spares_keys(&queue, wanted_bytes - empty_bytes);
         if let Some(waiter) = queue.waiters.get_mut(&self.number) {
-            waiter.wanted_bytes = self.is_waiting.then_some(wanted_bytes as i64);
+            waiter.wanted_bytes = self.is_waiting.then_some(purpose.needed_room(wanted_bytes));
         }
         drop(queue);
         if self.is_waiting {
@@ -238,7 +251,7 @@ impl Hub {
         ticket.take_if(|ticket| ticket.has_turn() && !ticket.keeps_turn(&config));
         self.count_client_memory(client, &config);
         if !ticket.as_ref().is_some_and(Ticket::has_turn)
-            && wanted_bytes as i64 <= self.client_bounds(&config).room
+            && purpose.needed_room(wanted_bytes) <= self.client_bounds(&config).room
         {
             *ticket = None;
             return Grant::Granted;

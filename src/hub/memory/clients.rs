@@ -102,7 +102,9 @@ impl Hub {
         let lua_bytes = memory.lua_bytes.load(Relaxed) + self.scripting.script_lock.heap_bytes() as u64;
         self.keyspace.ledger.set_clients(bytes + lua_bytes.cast_signed());
         memory.free_bytes.store(
-            (bounds.room + self.keyspace.ledger.budget().margin() / 2).clamp(0, UNLIMITED) as usize,
+            Budget { clients: bytes, ..self.keyspace.ledger.budget() }
+                .room_without_asking()
+                .clamp(0, UNLIMITED) as usize,
             Relaxed,
         );
         if bytes > bounds.max {

@@ -12,6 +12,7 @@ use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::connection::movable::MovableState;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
 use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
+use larder_command::acl;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::ReplyMemory;
 use larder_command::dispatch::prefetch::Access;
@@ -237,16 +238,9 @@ impl Connection {
         self.publish_input_size();
         let worker = &mut scratch.worker;
         let client = &self.guard.client;
-        let mut max_bytes = worker.hub.client_bounds(worker.state.config()).request_max;
-        // A value keeps its buffer, so it may be as large as the cache.
-        if self.movable.scanner.incomplete_bulk_bytes() > READ_BYTES
-            && self.movable.session.transaction.is_none()
-        {
-            max_bytes = max_bytes.max(worker.hub.keyspace.ledger.budget().limit);
-        }
         let needed_bytes = client.memory_bytes() - client.query_free_bytes.load(Ordering::Relaxed)
             + self.movable.missing_bytes;
-        let can_fit = needed_bytes <= max_bytes as usize || client.has(flag::NO_EVICT | flag::LINK);
+        let can_fit = self.can_fit(worker, needed_bytes) || client.has(flag::NO_EVICT | flag::LINK);
         match if can_fit { self.take_memory(worker, bytes, Purpose::Input) } else { Grant::Refused } {
             Grant::Granted => Ok(()),
             Grant::Later => Err(self.on_no_input()),
@@ -257,6 +251,28 @@ impl Connection {
                 Err(self.refuse_input(cx, scratch, &NO_ROOM, ConnectionState::Discarding))
             }
         }
+    }
+
+    /// Whether the incomplete request may ever have the client's memory grow to `needed_bytes`.
+    fn can_fit(&self, worker: &WorkerLocal, needed_bytes: usize) -> bool {
+        let MovableState { scanner, session, input, consumed, .. } = &self.movable;
+        let bounds = worker.hub.client_bounds(worker.state.config());
+        let mut max_bytes = bounds.request_max;
+        let argument_bytes = scanner.incomplete_bulk_bytes();
+        if argument_bytes > READ_BYTES {
+            let budget = worker.hub.keyspace.ledger.budget();
+            let name = scanner.args(&input[*consumed..]).get(0).unwrap_or_default();
+            // Otherwise a user who may only read could evict all keys with one request.
+            if !acl::check::may_store(session, name) && argument_bytes as i64 > budget.unstored_argument_max()
+            {
+                return false;
+            }
+            // A value keeps its buffer, so it may be as large as the cache.
+            if session.transaction.is_none() {
+                max_bytes = max_bytes.max(budget.limit);
+            }
+        }
+        needed_bytes <= max_bytes as usize
     }
 
     /// Takes the `bytes` for which the reply of the next request waits. Returns false if it must wait on.
