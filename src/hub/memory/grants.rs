@@ -38,7 +38,9 @@ impl Hub {
         };
         if self.cluster.router.is_clustered() {
             let view = self.cluster.router.view();
-            let basis = (self.cluster.router.view_version(), budget.data, budget.limit);
+            // A division visits all slots. Far from the limit nobody has a debt, so a rough result is enough.
+            let step = if budget.is_nearly_full() { 1 } else { budget.allowance() };
+            let basis = (self.cluster.router.view_version(), budget.data / step * step, budget.limit);
             let is_known = self.process.grants.lock().basis == basis;
             let divided = if is_known { None } else { self.divide(&view) };
             let mut grants = self.process.grants.lock();
