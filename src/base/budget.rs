@@ -71,7 +71,7 @@ pub struct Budget {
     pub copies: i64,
     /// The part of the data that goes away without an eviction: sparse slabs, and slots that are being purged.
     pub leaving: i64,
-    /// The buffers of clients, held requests and Lua, apart from `turn`.
+    /// The buffers of clients, held requests, Lua and the plain copies of hot values, apart from `turn`.
     pub clients: i64,
     /// The memory of the one client that may go on in a shortage.
     pub turn: i64,

@@ -1,6 +1,8 @@
 //! A string as the store has it. The type has no `Deref`, so each reader must deal with all forms.
 
 use std::borrow::Cow;
+use std::ops::Deref;
+use std::rc::Rc;
 
 use bytes::Bytes;
 
@@ -19,6 +21,27 @@ pub enum StoredString<'a> {
     Compressed(CompressedValue<'a>),
     /// It is on the disk. Commands meet only those that were not [promoted](crate::db::Db::promote) before their handler.
     Cold(Cold<'a>),
+}
+
+/// The bytes of a string that a client reads.
+#[derive(Debug)]
+pub enum PlainString<'a> {
+    /// In the store, or expanded for this read.
+    Direct(Cow<'a, [u8]>),
+    /// In the thread's cache of compressed values that are read often.
+    Hot(Rc<[u8]>),
+}
+
+impl Deref for PlainString<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Direct(bytes) => bytes,
+            Self::Hot(bytes) => bytes,
+        }
+    }
 }
 
 #[expect(clippy::len_without_is_empty, reason = "no command treats an empty string differently")]
@@ -81,6 +104,17 @@ impl<'a> StoredString<'a> {
                 cold.read_into(&mut plain).then_some(Cow::Owned(plain))
             }
         }
+    }
+
+    /// As [`Self::plain`], for a client, who may repeat its read many times.
+    #[inline]
+    pub fn read(self) -> Option<PlainString<'a>> {
+        if let Self::Compressed(compressed) = self
+            && let Some(plain) = compressed.read_if_hot()
+        {
+            return Some(PlainString::Hot(plain));
+        }
+        self.plain().map(PlainString::Direct)
     }
 
     /// As [`Self::plain`], with a buffer that the caller reuses.

@@ -60,6 +60,24 @@ fn auto_begins_at_half_of_the_limit_and_holds_more_keys() {
 }
 
 #[test]
+fn no_read_and_no_failed_write_makes_a_value_plain() {
+    const LINES: &str = "GETRANGE k 0 0; GETBIT k 7; BITCOUNT k; BITPOS k 1; BITFIELD_RO k GET u8 0; BITFIELD k GET u8 0; \
+        BITOP NOT result k; DEL result; PFCOUNT k; PFCOUNT k k; PFMERGE result k; DEL result; INCR k; SETBIT k 0 2; \
+        SETRANGE k 9999999999 x; SETRANGE k 400000000 x; PFADD k";
+    let (_server, mut client) = with_compressed(Kind::Order);
+    client.check_all("PFADD counter a b c => 1\nPFDEBUG TODENSE counter => 1");
+    let Frame::Bulk(counter) = client.line("GET counter") else { panic!("no HyperLogLog") };
+    for value in [Kind::Order.value(0).into_bytes(), counter] {
+        assert_eq!(client.cmd(&[&b"SET"[..], b"k", &value]).text(), "OK");
+        for line in LINES.split(';') {
+            client.line(line);
+            let bytes = client.line("MEMORY USAGE k").integer() as usize;
+            assert!(bytes < value.len(), "{} bytes take {bytes} after `{line}`", value.len());
+        }
+    }
+}
+
+#[test]
 fn noeviction_refuses_no_write_that_fits_compressed() {
     let server = Server::start(&[SMALL_SERVER, &["--maxmemory-policy", "noeviction"]].concat());
     let mut client = server.connect();

@@ -11,7 +11,7 @@ use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, RO, RW};
 use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::string::{expand, find_string, get_expanded, string_bytes};
+use crate::data::string::{find_string, get_string, string_bytes};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -97,8 +97,8 @@ fn encoding(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<HllEncoding,
 /// Returns a copy of a key's string, or a new HyperLogLog.
 fn copy_or_empty(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Vec<u8> {
     found
-        .and_then(|found| cx.data.db(key).plain_string(found))
-        .map_or_else(hll::empty, |bytes| bytes.into_owned())
+        .and_then(|found| cx.data.db(key).string(found)?.read())
+        .map_or_else(hll::empty, |bytes| bytes.to_vec())
 }
 
 /// Stores an edited HyperLogLog.
@@ -112,11 +112,7 @@ fn pfadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let elements = args.from_index(2);
     let found = find_string(cx, &key)?;
-    // Any other string stays compressed, so a HyperLogLog bounds the growth.
-    if let Some(found) = found.filter(|&found| cx.data.db(&key).expansion_bytes(found).is_some()) {
-        encoding(cx, &key, found)?;
-    }
-    let changes = match expand(cx, &key, found)? {
+    let changes = match found {
         Some(found) if encoding(cx, &key, found)? == HllEncoding::Dense => {
             let now_ms = cx.now_ms;
             let db = cx.data.db(&key);
@@ -176,14 +172,14 @@ fn pfcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let mut registers = Box::new([0; REGISTERS]);
         for bytes in args.from_index(1).iter() {
             let key = cx.data.key(bytes);
-            let Some(found) = get_expanded(cx, &key)? else { continue };
+            let Some(found) = get_string(cx, &key)? else { continue };
             encoding(cx, &key, found)?;
             hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found))).map_err(corrupted)?;
         }
         hll::count_registers(&registers)
     } else {
         let key = cx.data.key(&args[1]);
-        match get_expanded(cx, &key)? {
+        match get_string(cx, &key)? {
             Some(found) => count_one(cx, &key, found)?,
             None => 0,
         }
@@ -203,8 +199,11 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
     let count = hll::count(&string_bytes(db, Some(found))).map_err(corrupted)?;
     let (at, bytes) = hll::encode_cached_count(count);
     if !db.write_range(key, found, at, &bytes, now_ms) {
-        let edited = db.edit_string(key, Some(found), now_ms, |string| string.write_at(at, &bytes));
-        edited.map_err(|_| Error::OutOfMemory)?;
+        // A compressed string is compressed again, because a read must not make it grow.
+        let mut edited = string_bytes(db, Some(found)).to_vec();
+        edited[at..][..bytes.len()].copy_from_slice(&bytes);
+        let new = NewString { bytes: &edited, raw: db.expansion_bytes(found).is_none() };
+        db.set_string(key, Some(found), new, ExpiryUpdate::Keep, now_ms).map_err(|_| Error::OutOfMemory)?;
     }
     cx.data.dirty += 1;
     Ok(count)
@@ -215,7 +214,7 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut dense = false;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        let Some(found) = get_expanded(cx, &key)? else { continue };
+        let Some(found) = get_string(cx, &key)? else { continue };
         dense |= encoding(cx, &key, found)? == HllEncoding::Dense;
         hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found))).map_err(corrupted)?;
     }

@@ -26,8 +26,8 @@ pub struct ClientMemory {
     link_reply_bytes: AtomicUsize,
     /// The part of the sum for values that only replies keep alive.
     pub lent_values: LentValues,
-    /// The memory of Lua as of the last tick. It is in the ledger, but not in the sum.
-    pub(crate) lua_bytes: AtomicU64,
+    /// The memory of the threads' Lua interpreters and hot values as of the last tick. It is in the ledger, but not in the sum.
+    pub(crate) threads_bytes: AtomicU64,
     /// The bytes by which the sum was last below its bound.
     pub(crate) free_bytes: AtomicUsize,
     pub(crate) awaits_victims: AtomicBool,

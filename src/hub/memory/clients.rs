@@ -99,8 +99,9 @@ impl Hub {
         memory.lent_values.find_orphans();
         let bounds = self.client_bounds(config);
         let bytes = memory.bytes().cast_signed();
-        let lua_bytes = memory.lua_bytes.load(Relaxed) + self.scripting.script_lock.heap_bytes() as u64;
-        self.keyspace.ledger.set_clients(bytes + lua_bytes.cast_signed());
+        let threads_bytes =
+            memory.threads_bytes.load(Relaxed) + self.scripting.script_lock.heap_bytes() as u64;
+        self.keyspace.ledger.set_clients(bytes + threads_bytes.cast_signed());
         memory.free_bytes.store(
             Budget { clients: bytes, ..self.keyspace.ledger.budget() }
                 .room_without_asking()

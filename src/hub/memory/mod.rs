@@ -32,7 +32,8 @@ impl Hub {
         let script_bytes =
             self.scripting.cache.bytes().min(if share_bytes == 0 { u64::MAX } else { share_bytes });
         self.clients.memory.set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
-        self.clients.memory.lua_bytes.store(self.scripting.lua_bytes(), Ordering::Relaxed);
+        let threads_bytes = self.scripting.lua_bytes() + self.keyspace.hot_values_bytes();
+        self.clients.memory.threads_bytes.store(threads_bytes, Ordering::Relaxed);
         self.clients.memory.awaits_victims.store(false, Ordering::Relaxed);
         self.evict_stalled_clients(&config);
         self.balance_clients(&config);

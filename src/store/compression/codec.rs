@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use zstd_safe::{CCtx, CDict, DCtx, DDict};
 
+use super::hot_values::HotAccount;
 use larder_base::clock::thread_cpu_ns;
 
 /// Longest string that is compressed. Zstandard may split a longer one into several blocks.
@@ -39,6 +40,7 @@ pub(super) struct Meter {
     pub(super) dictionary_bytes: AtomicU64,
     pub(super) cpu_ns: AtomicU64,
     pub(super) unreadable_values: AtomicU64,
+    pub(super) hot: Arc<HotAccount>,
 }
 
 impl Meter {
@@ -210,6 +212,11 @@ impl Encoder {
 }
 
 impl Dictionary {
+    #[inline]
+    pub(super) fn hot_account(&self) -> &Arc<HotAccount> {
+        &self.charge.meter.hot
+    }
+
     /// Appends the string of `plain_bytes` that a block has. If it has none, this appends nothing and returns false.
     #[inline]
     pub(crate) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {

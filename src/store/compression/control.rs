@@ -89,6 +89,7 @@ impl Keyspace {
     pub fn tick_compression(self: &Arc<Self>, now_ms: u64) {
         let compression = &self.compression;
         self.publish_dictionary_bytes();
+        compression.meter.hot.set_bounds(self.ledger.budget(), self.context_count());
         if !self.ledger.budget().is_nearly_full() {
             compression.is_evicting.store(false, Ordering::Relaxed);
         }
@@ -427,11 +428,9 @@ impl Keyspace {
         self.compression.spares_keys()
     }
 
-    /// Whether a read may make strings plain, which adds `bytes` of memory. That must never cause a write to be refused.
-    pub fn has_room_to_expand(&self, bytes: usize) -> bool {
-        let budget = self.ledger.budget();
-        let tolerated_bytes = if self.evicts_any_key() { budget.allowance() } else { -budget.last_eighth() };
-        budget.excess().saturating_add_unsigned(bytes as u64) < tolerated_bytes
+    /// The memory of the plain copies that the threads keep of often read values. It is no part of the data.
+    pub fn hot_values_bytes(&self) -> u64 {
+        self.compression.meter.hot.bytes() as u64
     }
 
     fn publish_dictionary_bytes(&self) {

@@ -18,6 +18,7 @@
 //! control     trains in a thread, brings new dictionaries to the shards, and sweeps in place of eviction
 //! snapshot    carries dictionaries over a restart
 //! values      the format of a compressed entry, and the compressed values of one database
+//! hot_values  each thread's cache of the values that it reads often
 //! compressor  decides for each write of one database whether to compress it
 //! sweep       converts the older strings of a database
 //! ```
@@ -25,6 +26,7 @@
 pub(crate) mod codec;
 pub(crate) mod compressor;
 pub(crate) mod control;
+mod hot_values;
 mod sample;
 mod schedule;
 pub(crate) mod shared;

@@ -8,6 +8,7 @@ use super::sample::{Sample, TRAINING_BYTES};
 use super::training::{DICTIONARY_BYTES, train};
 use super::{Mode, State};
 use crate::db::ExpiryUpdate;
+use crate::db::PlainString;
 use crate::eviction::policy::Policy;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Backlog, Keyspace};
 use crate::transfer::tests::{START_MS, keyspace, set};
@@ -285,4 +286,38 @@ fn a_damaged_compressed_value_is_a_miss_and_is_evicted() {
     maintain(&keyspace);
     assert_eq!((keyspace.entries(0), keyspace.removals().evicted), (498, 2));
     assert_eq!(get(&keyspace, "s:3"), Some(session(3)));
+}
+
+/// Reads a key as a client does. Returns its string, and whether that was hot.
+fn read(keyspace: &Keyspace, name: &str) -> (Vec<u8>, bool) {
+    let read = keyspace.with_key(0, name.as_bytes(), |db, key| {
+        let plain = db.string(db.peek(key)?)?.read()?;
+        Some((plain.to_vec(), matches!(plain, PlainString::Hot(_))))
+    });
+    read.flatten().expect("a readable string")
+}
+
+#[test]
+fn hot_values_are_bounded_and_follow_writes_and_dictionaries() {
+    let keyspace = Arc::new(keyspace(0, Policy::AllkeysLru, 1));
+    keyspace.set_limit_bytes(LIMIT_BYTES);
+    keyspace.set_compression(Mode::Always);
+    for round in 0..400 {
+        if round % 10 == 0 {
+            keyspace.tick_compression(START_MS);
+        }
+        // These values have the same length in both forms, so each takes the cell of the one before.
+        let value = [random_bytes(round, 100), vec![0; 20_000]].concat();
+        for name in ["same".to_owned(), format!("other:{round}")] {
+            set(&keyspace, name.as_bytes(), &value, ExpiryUpdate::Clear, START_MS);
+            let reads = [(); 3].map(|()| read(&keyspace, &name));
+            assert!(reads.iter().all(|(plain, _)| *plain == value));
+            assert!(reads[2].1, "the third read expands {name} again");
+        }
+        maintain(&keyspace);
+        assert!((20_000..2 << 20).contains(&keyspace.hot_values_bytes()));
+    }
+    assert_eq!(keyspace.compression_stats().dictionaries, 1);
+    let hot = (0..300).filter(|round| read(&keyspace, &format!("other:{round}")).1).count();
+    assert!(hot < 150, "a scan has made {hot} values hot");
 }

@@ -78,6 +78,13 @@ impl<'a> CompressedValue<'a> {
         self.content
     }
 
+    #[inline]
+    pub(super) fn dictionary(self) -> &'a Arc<Dictionary> {
+        self.compressed_values
+            .dictionary(self.dictionary)
+            .expect("a database keeps the dictionary of each value")
+    }
+
     /// The length of the string.
     #[inline]
     pub fn plain_bytes(self) -> usize {
@@ -88,9 +95,7 @@ impl<'a> CompressedValue<'a> {
     /// treats the key as missing, and maintenance evicts it.
     #[inline(never)]
     pub fn expand_into(self, out: &mut Vec<u8>) -> bool {
-        let dictionary = self.compressed_values.dictionaries[usize::from(self.dictionary)].as_ref();
-        let dictionary = dictionary.expect("a database keeps the dictionary of each value");
-        let is_intact = dictionary.expand(self.content, self.plain_bytes(), out);
+        let is_intact = self.dictionary().expand(self.content, self.plain_bytes(), out);
         if !is_intact {
             self.compressed_values.has_unreadable.store(true, Ordering::Relaxed);
         }

@@ -133,7 +133,7 @@ impl Db {
         is_compressed.then(|| self.table.saved_bytes(self.handle(found)))
     }
 
-    /// Makes a string plain until it is replaced, for commands that use only a part of it. No observer sees that. Returns the
+    /// Makes a string plain until it is replaced, for commands that edit it. No observer sees that. Returns the
     /// key's entry, or `None` if its compressed value was damaged and the key is now evicted.
     #[inline]
     pub fn expand(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {

@@ -59,7 +59,7 @@ use crate::memory::sparse_slabs::DefragState;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::recent_misses::RecentMisses;
 use crate::observe::registry::ObserverRegistry;
-pub use crate::stored_string::StoredString;
+pub use crate::stored_string::{PlainString, StoredString};
 use crate::table::EntryTable;
 
 /// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers

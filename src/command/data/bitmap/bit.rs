@@ -7,7 +7,7 @@ use crate::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::bitmap::{bit_offset, find_for_growth, write_at};
-use crate::data::string::{get_expanded, string_bytes};
+use crate::data::string::{get_string, string_bytes};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -70,7 +70,7 @@ fn getbit(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let offset = bit_offset(cx, &args[2], None)?;
     let (at, mask) = byte_and_mask(offset);
     let key = cx.data.key(&args[1]);
-    let found = get_expanded(cx, &key)?;
+    let found = get_string(cx, &key)?;
     let db = cx.data.db(&key);
     let set = string_bytes(db, found).get(at).is_some_and(|byte| byte & mask != 0);
     cx.reply.integer(i64::from(set));

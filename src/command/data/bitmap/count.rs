@@ -8,7 +8,7 @@ use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, RO};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::string::{get_expanded, string_bytes};
+use crate::data::string::{get_string, string_bytes};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -109,7 +109,7 @@ fn bitcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         _ => return Err(Error::Syntax),
     };
     let key = cx.data.key(&args[1]);
-    let found = get_expanded(cx, &key)?;
+    let found = get_string(cx, &key)?;
     let bytes = &*string_bytes(cx.data.db(&key), found);
     // Two negative ends in the wrong order would otherwise both resolve to the first byte.
     let empty = range.start < 0 && range.end < 0 && range.start > range.end;
@@ -138,7 +138,7 @@ fn bitpos(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         range.end = parse_i64(end).ok_or(Error::NotAnInteger)?;
     }
     let key = cx.data.key(&args[1]);
-    let position = match get_expanded(cx, &key)? {
+    let position = match get_string(cx, &key)? {
         // A missing value is an endless sequence of zeros.
         None if bit => -1,
         None => 0,

@@ -12,7 +12,7 @@ use crate::core::spec::key_spec::{ACCESS, KeyFlags, RO, RW, UPDATE, VARIABLE_FLA
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::bitmap::{bit_offset, find_for_growth, write_at};
-use crate::data::string::{find_string, get_expanded, string_bytes, string_length};
+use crate::data::string::{find_string, get_string, string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -312,7 +312,7 @@ fn bitfield_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn read_all(cx: &mut Cx<'_>, key: &Key<'_>, operations: &[FieldOperation]) -> Result<(), Error> {
-    let found = get_expanded(cx, key)?;
+    let found = get_string(cx, key)?;
     let db = cx.data.db(key);
     let bytes = &*string_bytes(db, found);
     cx.reply.array(operations.len());

@@ -9,7 +9,7 @@ use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::check_repeats;
 use crate::data::growth;
-use crate::data::string::{get_expanded, string_bytes};
+use crate::data::string::{get_string, string_bytes};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -101,7 +101,7 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut length = 0;
     for (number, source) in args.from_index(3).iter().enumerate() {
         let key = cx.data.key(source);
-        let found = get_expanded(cx, &key)?;
+        let found = get_string(cx, &key)?;
         let bytes = &*string_bytes(cx.data.db(&key), found);
         length = bytes.len().max(length);
         if length > room_bytes {

@@ -20,7 +20,7 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::compression::CompressedValue;
-use larder_store::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
+use larder_store::db::{Db, ExpiryUpdate, Found, NewString, PlainString, StoredString};
 use larder_store::flash::stub::Cold;
 use larder_store::key::Key;
 use larder_store::memory::size_class::allocated_bytes;
@@ -66,36 +66,20 @@ pub(crate) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found
     require_string(cx, key, found)
 }
 
-/// As [`get_string`], for a command that reads only a part of the string, or is often repeated. A compressed string becomes
-/// plain if there is room, so that the next such command need not expand it.
-pub(crate) fn get_expanded(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
-    let Some(found) = get_string(cx, key)? else { return Ok(None) };
-    let Some(bytes) = cx.data.db(key).expansion_bytes(found) else { return Ok(Some(found)) };
-    // The keyspace counts the earlier expansions of this request only at its end.
-    let total_bytes = cx.worker.growth.estimated_bytes + bytes;
-    let is_pinned = cx.data.rule(key.bytes).is_some_and(|rule| rule.options.is_pinned);
-    // Pinned keys have a share that only writes may use up.
-    if is_pinned || !cx.hub.keyspace.has_room_to_expand(total_bytes) {
-        return Ok(Some(found));
-    }
-    cx.worker.growth.estimated_bytes = total_bytes;
-    Ok(cx.data.db(key).expand(key, found).unwrap_or(Some(found)))
-}
-
 /// Makes a string plain before an edit, and returns its entry.
 ///
 /// # Errors
 /// `OOM`.
 #[inline]
-pub(crate) fn expand(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Result<Option<Found>, Error> {
+fn expand(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Result<Option<Found>, Error> {
     let Some(found) = found else { return Ok(None) };
     cx.data.db(key).expand(key, found).map_err(|_| Error::OutOfMemory)
 }
 
 /// The bytes of an entry's string. A missing or damaged one has none.
 #[inline]
-pub(crate) fn string_bytes(db: &Db, found: Option<Found>) -> Cow<'_, [u8]> {
-    found.and_then(|found| db.plain_string(found)).unwrap_or_default()
+pub(crate) fn string_bytes(db: &Db, found: Option<Found>) -> PlainString<'_> {
+    found.and_then(|found| db.string(found)?.read()).unwrap_or(PlainString::Direct(Cow::Borrowed(&[])))
 }
 
 /// The length of an entry's string, or 0 without an entry.
@@ -141,7 +125,10 @@ fn write_string(reply: &mut Reply, value: StoredString<'_>) {
 /// Expands a string into the reply.
 #[inline(never)]
 fn write_compressed(reply: &mut Reply, compressed: CompressedValue<'_>) {
-    reply.bulk_with(compressed.plain_bytes(), |out| compressed.expand_into(out));
+    match compressed.read_if_hot() {
+        Some(plain) => reply.bulk(&plain),
+        None => reply.bulk_with(compressed.plain_bytes(), |out| compressed.expand_into(out)),
+    }
 }
 
 /// Reads a string from the disk into the reply.

@@ -10,7 +10,7 @@ use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::string::{get_expanded, get_string, read_and_write, string_bytes, string_length};
+use crate::data::string::{get_string, read_and_write, string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -101,7 +101,7 @@ fn getrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let start = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let end = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;
     let key = cx.data.key(&args[1]);
-    let Some(found) = get_expanded(cx, &key)? else {
+    let Some(found) = get_string(cx, &key)? else {
         cx.reply.bulk(b"");
         return Ok(());
     };

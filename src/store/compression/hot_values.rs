@@ -1,0 +1,160 @@
+//! Each thread keeps the plain bytes of the compressed values that its clients read again and again.
+//!
+//! A value is looked up by its address, and counts as found only if its dictionary and all its compressed bytes are the same. So
+//! no write has to invalidate anything, and readers share no state. A value enters at its second read within a short time, so that
+//! a scan allocates nothing. The oldest one leaves first.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+use ahash::RandomState;
+
+use super::codec::Dictionary;
+use super::values::CompressedValue;
+use larder_base::budget::Budget;
+
+/// All threads together may use the margin divided by this.
+const MARGIN_DIVISOR: usize = 8;
+/// The most for one thread, however large the cache is.
+const THREAD_BYTES_MAX: usize = 4 << 20;
+/// The memory of a value beyond its two forms.
+const OVERHEAD_BYTES: usize = 192;
+/// The bits of the doorkeeper, and the reads after which it is cleared. About 1 % of the first reads pass for second ones.
+const DOORKEEPER_BITS: usize = 1 << 16;
+const DOORKEEPER_READS_MAX: usize = 1024;
+
+/// The memory of the hot values of one keyspace, in all threads.
+#[derive(Debug, Default)]
+pub(super) struct HotAccount {
+    bytes: AtomicUsize,
+    max_bytes: AtomicUsize,
+    thread_max_bytes: AtomicUsize,
+}
+
+impl HotAccount {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    /// Derives the bounds from the limit. A thread follows lower ones when it admits its next value.
+    pub(super) fn set_bounds(&self, budget: Budget, threads: usize) {
+        let max_bytes = budget.margin() as usize / MARGIN_DIVISOR;
+        self.max_bytes.store(max_bytes, Relaxed);
+        self.thread_max_bytes.store((max_bytes / threads).min(THREAD_BYTES_MAX), Relaxed);
+    }
+}
+
+struct HotValue {
+    /// It keeps the address from being reused, but not the dictionary's tables or its number.
+    dictionary: Weak<Dictionary>,
+    content: Box<[u8]>,
+    plain: Rc<[u8]>,
+    account: Arc<HotAccount>,
+    bytes: usize,
+}
+
+impl Drop for HotValue {
+    fn drop(&mut self) {
+        self.account.bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+/// Remembers roughly which values were read lately, as in TinyLFU (Einziger et al., 2017).
+#[derive(Default)]
+struct Doorkeeper {
+    words: Vec<u64>,
+    reads: usize,
+    bytes: usize,
+}
+
+impl Doorkeeper {
+    /// Records the read of a value with this hash and size. Returns whether it had one before.
+    fn knows(&mut self, hash: u64, bytes: usize, max_bytes: usize) -> bool {
+        // A value whose reads are further apart than the size of the cache would leave before its next one.
+        if self.words.is_empty() || self.reads >= DOORKEEPER_READS_MAX || self.bytes > max_bytes {
+            self.words.clear();
+            self.words.resize(DOORKEEPER_BITS / u64::BITS as usize, 0);
+            self.reads = 0;
+            self.bytes = 0;
+        }
+        self.reads += 1;
+        self.bytes += bytes;
+        let word = &mut self.words[hash as usize % DOORKEEPER_BITS / u64::BITS as usize];
+        let bit = 1 << (hash % u64::from(u64::BITS));
+        std::mem::replace(word, *word | bit) & bit != 0
+    }
+}
+
+#[derive(Default)]
+struct HotValues {
+    by_address: HashMap<usize, HotValue, RandomState>,
+    /// The address and size of each admission, oldest first. A replaced value keeps its place here, and its part of `bytes`.
+    admitted: VecDeque<(usize, usize)>,
+    bytes: usize,
+    doorkeeper: Doorkeeper,
+}
+
+thread_local! {
+    static HOT_VALUES: RefCell<HotValues> = RefCell::default();
+}
+
+impl HotValues {
+    fn read(&mut self, value: CompressedValue<'_>) -> Option<Rc<[u8]>> {
+        let content = value.content();
+        let address = content.as_ptr().addr();
+        if let Some(hot) = self.by_address.get(&address)
+            && hot.dictionary.as_ptr() == Arc::as_ptr(value.dictionary())
+            && hot.plain.len() == value.plain_bytes()
+            && *hot.content == *content
+        {
+            return Some(Rc::clone(&hot.plain));
+        }
+        let bytes = content.len() + value.plain_bytes() + OVERHEAD_BYTES;
+        let max_bytes = value.dictionary().hot_account().thread_max_bytes.load(Relaxed);
+        let hash = self.by_address.hasher().hash_one(address);
+        if bytes > max_bytes || !self.doorkeeper.knows(hash, bytes, max_bytes) {
+            return None;
+        }
+        self.admit(value, bytes, max_bytes)
+    }
+
+    #[cold]
+    fn admit(&mut self, value: CompressedValue<'_>, bytes: usize, max_bytes: usize) -> Option<Rc<[u8]>> {
+        let account = value.dictionary().hot_account();
+        // There may be more threads than the bounds assume.
+        while self.bytes + bytes > max_bytes || account.bytes() + bytes > account.max_bytes.load(Relaxed) {
+            let (address, bytes) = self.admitted.pop_front()?;
+            self.bytes -= bytes;
+            self.by_address.remove(&address);
+        }
+        let mut plain = Vec::new();
+        if !value.expand_into(&mut plain) {
+            return None;
+        }
+        let plain: Rc<[u8]> = plain.into();
+        account.bytes.fetch_add(bytes, Relaxed);
+        let hot = HotValue {
+            dictionary: Arc::downgrade(value.dictionary()),
+            content: value.content().into(),
+            plain: Rc::clone(&plain),
+            account: Arc::clone(account),
+            bytes,
+        };
+        let address = value.content().as_ptr().addr();
+        self.by_address.insert(address, hot);
+        self.admitted.push_back((address, bytes));
+        self.bytes += bytes;
+        Some(plain)
+    }
+}
+
+impl CompressedValue<'_> {
+    /// Records a client's read, and returns the string if this thread reads it often. Otherwise the caller must expand it.
+    pub fn read_if_hot(self) -> Option<Rc<[u8]>> {
+        HOT_VALUES.with_borrow_mut(|values| values.read(self))
+    }
+}
