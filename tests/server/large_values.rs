@@ -279,9 +279,17 @@ fn a_pause_of_writes_delays_no_large_read() {
 fn no_key_is_evicted_for_an_argument_that_will_not_be_stored() {
     let (server, _) = full_server(0);
     let mut observer = server.connect();
-    observer.check("ACL SETUSER reader on nopass ~* +@read +watch", "OK");
     let keys = observer.line("DBSIZE").integer();
-    for request in [set_request("key", 60 * MEGABYTE), encode(&["WATCH", &"k".repeat(60 * MEGABYTE)])] {
+    let argument = "k".repeat(60 * MEGABYTE);
+    for (rules, start) in [
+        ("~* +@read", "SET key"),
+        ("~* +@read", "PFCOUNT"),
+        ("~* +@read +eval", "EVAL return 0"),
+        ("%R~* +@all", "SET key"),
+        ("~* +@all", "WATCH"),
+    ] {
+        observer.check(&format!("ACL SETUSER reader reset on nopass {rules}"), "OK");
+        let request = encode(&start.split(' ').chain([argument.as_str()]).collect::<Vec<_>>());
         let mut client = server.connect();
         client.check("AUTH reader any", "OK");
         client.send_raw(&request);

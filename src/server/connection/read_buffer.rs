@@ -263,7 +263,7 @@ impl Connection {
             let budget = worker.hub.keyspace.ledger.budget();
             let name = scanner.args(&input[*consumed..]).get(0).unwrap_or_default();
             // Otherwise a user who may only read could evict all keys with one request.
-            if !acl::check::may_store(session, name) && argument_bytes as i64 > budget.unstored_argument_max()
+            if argument_bytes as i64 > budget.unstored_argument_max() && !acl::check::may_store(session, name)
             {
                 return false;
             }
