@@ -67,8 +67,11 @@ fn no_read_and_no_failed_write_makes_a_value_plain() {
     let (_server, mut client) = with_compressed(Kind::Order);
     client.check_all("PFADD counter a b c => 1\nPFDEBUG TODENSE counter => 1");
     let Frame::Bulk(counter) = client.line("GET counter") else { panic!("no HyperLogLog") };
-    for value in [Kind::Order.value(0).into_bytes(), counter] {
+    for (value, mode) in
+        [(Kind::Order.value(0).into_bytes(), "yes"), (counter.clone(), "yes"), (counter, "no")]
+    {
         assert_eq!(client.cmd(&[&b"SET"[..], b"k", &value]).text(), "OK");
+        client.check(&format!("CONFIG SET compression {mode}"), "OK");
         for line in LINES.split(';') {
             client.line(line);
             let bytes = client.line("MEMORY USAGE k").integer() as usize;

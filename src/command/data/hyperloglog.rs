@@ -198,12 +198,16 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
     }
     let count = hll::count(&string_bytes(db, Some(found))).map_err(corrupted)?;
     let (at, bytes) = hll::encode_cached_count(count);
-    if !db.write_range(key, found, at, &bytes, now_ms) {
-        // A compressed string is compressed again, because a read must not make it grow.
+    if db.expansion_bytes(found).is_some() {
         let mut edited = string_bytes(db, Some(found)).to_vec();
         edited[at..][..bytes.len()].copy_from_slice(&bytes);
-        let new = NewString { bytes: &edited, raw: db.expansion_bytes(found).is_none() };
-        db.set_string(key, Some(found), new, ExpiryUpdate::Keep, now_ms).map_err(|_| Error::OutOfMemory)?;
+        // A read must not make a value grow. Without the cached count, the next one only takes longer.
+        if !db.replace_if_compressible(key, found, &edited, now_ms) {
+            return Ok(count);
+        }
+    } else if !db.write_range(key, found, at, &bytes, now_ms) {
+        let edited = db.edit_string(key, Some(found), now_ms, |string| string.write_at(at, &bytes));
+        edited.map_err(|_| Error::OutOfMemory)?;
     }
     cx.data.dirty += 1;
     Ok(count)

@@ -49,6 +49,20 @@ impl Db {
         ))
     }
 
+    /// Replaces a string and keeps its metadata, but only if the new one is stored compressed. Returns whether it was.
+    pub fn replace_if_compressible(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        plain: &[u8],
+        now_ms: u64,
+    ) -> bool {
+        let Metadata { expires_at_ms, raw, attributes } = self.metadata(found);
+        let attributes = AttributesBuf::from(attributes);
+        let metadata = Metadata { expires_at_ms, raw, attributes: attributes.as_attributes() };
+        matches!(self.put_compressed(key, Some(found), plain, metadata, Write::value(now_ms)), Some(Ok(())))
+    }
+
     fn store_compressed(
         &mut self,
         key: &Key<'_>,
