@@ -281,7 +281,7 @@ impl Budget {
         self.clients_max() - self.margin() / 2
     }
 
-    /// The most heap of a script. It can neither wait nor evict, so it may pass the ceiling by half of the margin.
+    /// The limit for the Lua heap of a script. A running script can neither wait nor evict, so it may pass the ceiling by half of the margin.
     #[inline]
     pub fn heap_max(&self) -> i64 {
         let room = (self.ceiling() - self.data - self.turn - self.clients).max(0);

@@ -26,7 +26,7 @@ pub enum StoredString<'a> {
 /// The bytes of a string that a client reads.
 #[derive(Debug)]
 pub enum PlainString<'a> {
-    /// In the store, or expanded for this read.
+    /// Borrowed from the store if the value is plain, and otherwise expanded for this one read.
     Direct(Cow<'a, [u8]>),
     /// In the thread's cache of compressed values that are read often.
     Hot(Rc<[u8]>),

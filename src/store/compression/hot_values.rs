@@ -49,7 +49,7 @@ impl HotAccount {
 }
 
 struct HotValue {
-    /// It keeps the address from being reused, but not the dictionary's tables or its number.
+    /// Identifies the dictionary by its address. A weak reference lets it be freed, and no other one can get that address.
     dictionary: Weak<Dictionary>,
     content: Box<[u8]>,
     plain: Rc<[u8]>,
