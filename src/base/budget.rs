@@ -73,6 +73,8 @@ pub struct Budget {
     pub leaving: i64,
     /// The buffers of clients, held requests, Lua and the plain copies of hot values, apart from `turn`.
     pub clients: i64,
+    /// The part of `clients` that belongs to requests which have begun to run, and so cannot wait any more.
+    pub in_flight: i64,
     /// The memory of the one client that may go on in a shortage.
     pub turn: i64,
 }
@@ -177,13 +179,25 @@ impl Budget {
         self.excess() >= -self.last_eighth()
     }
 
-    /// The size above which data is evicted at once, whoever has added it. Of all clients, only the one with the turn can push it
-    /// below the limit.
+    /// The size above which data is evicted at once, whoever has added it. Of the memory of clients, only the turn and requests in
+    /// flight can push it below the limit.
     #[inline]
     pub fn data_max(&self) -> i64 {
-        // Without a turn, it is the clients that must give back what they have taken beyond the margin.
-        let clients_max = if self.turn == 0 { self.margin() } else { self.share() + self.margin() };
+        let clients_max =
+            if self.turn == 0 { self.clients_max_by_eviction() } else { self.share() + self.margin() };
         (self.limit + self.overdraft()).min(self.ceiling() - self.turn - self.clients.min(clients_max))
+    }
+
+    /// The memory of clients for which keys are evicted. They must give back whatever else they have taken beyond the margin.
+    #[inline]
+    pub fn clients_max_by_eviction(&self) -> i64 {
+        self.margin() + self.in_flight.min(self.share())
+    }
+
+    /// The memory that clients keep from a full cache.
+    pub fn displaced(&self) -> i64 {
+        let is_full = self.data + self.last_eighth() >= self.data_max();
+        if is_full { (self.limit - self.data_max()).max(0) } else { 0 }
     }
 
     /// The size to which a client's write evicts before it adds `wanted`. It frees as much as it adds and what a small write
@@ -298,7 +312,7 @@ impl Budget {
     /// memory that cannot wait, such as messages and the replies of writes.
     #[inline]
     pub fn room_for_clients(&self) -> i64 {
-        // Commands copy their arguments and replies without asking, so most of the free memory stays free for that.
+        // The replies of writes are built without asking, so most of the free memory stays free for that.
         self.margin() / 2 + self.free() / 4 - self.clients
     }
 
@@ -324,7 +338,7 @@ mod tests {
 
     /// Limits from 1 MB to 1 TB, with each account anywhere up to the ceiling.
     fn budgets() -> impl Strategy<Value = Budget> {
-        (20..40_u32, 0..1_u64 << 20, vec(0..=1000_i64, 5)).prop_map(|(bits, odd, permille)| {
+        (20..40_u32, 0..1_u64 << 20, vec(0..=1000_i64, 6)).prop_map(|(bits, odd, permille)| {
             let empty = Budget::of((1 << bits) + odd);
             let data = empty.ceiling() * permille[0] / 1000;
             Budget {
@@ -332,6 +346,7 @@ mod tests {
                 data,
                 copies: data * permille[2] / 1000,
                 clients: empty.ceiling() * permille[3] / 1000,
+                in_flight: empty.ceiling() * permille[3].min(permille[5]) / 1000,
                 turn: empty.request_max() * permille[4] / 1000,
                 ..empty
             }
@@ -346,9 +361,9 @@ mod tests {
         }
 
         #[test]
-        fn only_the_turn_evicts_below_the_limit(budget in budgets()) {
+        fn only_the_turn_and_requests_in_flight_evict_below_the_limit(budget in budgets()) {
             let without_turn = Budget { turn: 0, ..budget };
-            prop_assert!(without_turn.data_max() >= budget.limit);
+            prop_assert!(without_turn.data_max() >= budget.limit - budget.in_flight.min(budget.share()));
             prop_assert_eq!(budget.clients_max(), without_turn.clients_max(), "a turn evicts no client");
         }
 

@@ -13,6 +13,8 @@ use std::ops::Index;
 
 /// Arguments whose ranges fit an [`OwnedArgs`] without another allocation.
 const OWNED_RANGES_INLINE: usize = 6;
+/// Room behind an encoded argument, for the short ones that usually follow.
+const TAIL_BYTES: usize = 128;
 
 /// Position of an argument in its buffer, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,6 +100,8 @@ impl<'a> Args<'a> {
         head(out, b'*', self.len());
         for argument in self.iter() {
             head(out, b'$', argument.len());
+            // Otherwise the line end would move a long argument into a buffer of twice its size.
+            out.reserve(argument.len() + TAIL_BYTES);
             out.extend_from_slice(argument);
             out.extend_from_slice(b"\r\n");
         }

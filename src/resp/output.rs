@@ -293,6 +293,7 @@ impl Output {
             self.copied.shrink_to(limits::REPLY_RETAINED_BYTES);
             return;
         }
+        into.reserve(self.pending_bytes());
         while !self.is_empty() {
             let mut slices = [IoSlice::new(&[]); TAKEN_SLICES_MAX];
             let filled = self.slices(&mut slices);
@@ -370,7 +371,14 @@ impl Output {
     pub fn split_off(&mut self, mark: OutputMark) -> Self {
         let (copied_at, shared) = self.position(mark);
         assert!(copied_at >= self.head, "the reply is partly sent");
-        let mut rest = Self { copied: self.copied.split_off(copied_at), ..Self::default() };
+        let mut rest = Self::default();
+        if self.copied.len() - copied_at > limits::REPLY_RETAINED_BYTES.max(copied_at) {
+            // A copy would take the memory of a long reply twice, so that keeps the buffer.
+            let earlier = self.copied.drain(..copied_at).collect();
+            rest.copied = std::mem::replace(&mut self.copied, earlier);
+        } else {
+            rest.copied = self.copied.split_off(copied_at);
+        }
         let first_error = self.first_error_since(mark);
         rest.errors.extend(self.errors.drain(first_error..).map(|at| at - mark.copied));
         for segment in self.shared.drain(shared..) {

@@ -79,6 +79,11 @@ impl ReplyFramer {
         Ok(Some(length))
     }
 
+    /// The least length of the incomplete reply.
+    pub fn known_bytes(&self) -> usize {
+        self.scanned_bytes
+    }
+
     /// Removes from an incomplete reply all that [`Self::find_end`] no longer needs. That then finds the end of the rest.
     pub fn drop_scanned(&mut self, buf: &mut Vec<u8>) {
         let scanned_bytes = self.scanned_bytes.min(buf.len());

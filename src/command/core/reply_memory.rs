@@ -1,17 +1,58 @@
 //! The memory of a read's reply. Its size is known only afterwards, so a read that finds no room is taken back. Its connection then
 //! [waits for the memory](larder_hub::memory::admission), and repeats it.
+//!
+//! A long request waits in the same way for the memory of its copies, before it runs.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::core::context::Cx;
-use crate::core::session::ReplyMemory;
+use crate::core::registry;
+use crate::core::session::{ReplyMemory, Session};
+use crate::core::spec::flags::DENYOOM;
+use crate::core::spec::rules::MultiRule;
 use larder_base::limits::{READ_BYTES, READ_MIN_BYTES};
+use larder_config::Config;
+use larder_hub::Hub;
+use larder_hub::clients::flag;
+use larder_hub::memory::admission::REQUEST_COPIES_MAX;
+use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
 
 const NO_ROOM: Error = Error::Fixed(
     "OOM the reply would exceed 'maxmemory-clients'. Read less with one command, or raise that limit or 'maxmemory'.",
 );
+
+impl Session {
+    /// Asks for the memory of the copies that a long request, or the EXEC of a long transaction, will make. Returns
+    /// [`ReplyMemory::Unasked`] if it may run now.
+    #[cold]
+    pub fn claim_copies(&mut self, hub: &Hub, config: &Config, args: Args<'_>) -> ReplyMemory {
+        let Ok(command) = registry::table().resolve(args) else { return ReplyMemory::Unasked };
+        let spec = command.spec;
+        let (bytes, copies) = if spec.multi == MultiRule::Exec {
+            (self.client.queued_bytes.load(Relaxed), usize::from(self.via_gateway()))
+        } else if spec.script.is_some() {
+            (args.span_bytes(), REQUEST_COPIES_MAX)
+        } else {
+            // The copy that a write stores is data, for which it makes room itself.
+            let is_stored = spec.has(DENYOOM) && self.transaction.is_none() && !self.via_gateway();
+            (args.span_bytes(), usize::from(!is_stored))
+        };
+        let max_bytes = hub.client_bounds(config).request_max as usize;
+        let wanted_bytes = (copies * bytes).min(max_bytes);
+        if wanted_bytes <= READ_BYTES.max(self.client.reserved_bytes.load(Relaxed)) {
+            return ReplyMemory::Unasked;
+        }
+        if bytes > max_bytes && !self.client.has(flag::NO_EVICT | flag::LINK) {
+            return ReplyMemory::Refused;
+        }
+        if self.reply_memory != ReplyMemory::Refused {
+            self.reply_memory = ReplyMemory::Awaited(wanted_bytes);
+        }
+        self.reply_memory
+    }
+}
 
 impl Cx<'_> {
     /// Checks the reply of a read, which begins at `start` and has made the output grow.

@@ -273,7 +273,7 @@ pub struct Session {
     pub cold_reads: Option<Box<PendingReads>>,
 }
 
-/// The memory for the reply of a session's next request.
+/// The memory for the reply of a session's next request, and for the copies of its arguments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMemory {
     #[default]

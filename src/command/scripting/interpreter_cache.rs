@@ -200,7 +200,7 @@ impl ScriptCache {
 
     /// Reports the interpreter's memory to the hub. Call after every run.
     pub(crate) fn report_memory(&mut self, hub: &Hub) {
-        let used_bytes = self.engine.as_ref().map_or(0, Engine::used_bytes);
+        let used_bytes = self.engine.as_mut().map_or(0, Engine::free_result);
         if let Some(change) = self.reported_memory.update(used_bytes) {
             hub.scripting.cache.add_interpreter_bytes(change);
         }

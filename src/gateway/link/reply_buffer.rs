@@ -20,6 +20,13 @@ impl ReplyBuffer {
         Self { bytes: Vec::new(), framer: ReplyFramer::with_long_lines(), is_dropping: false }
     }
 
+    /// Frees an empty buffer, unless all clients of the worker share its link. Other links may be as many as the clients.
+    pub(crate) fn release_if_idle(&mut self, is_shared: bool) {
+        if !is_shared && self.bytes.is_empty() {
+            self.bytes = Vec::new();
+        }
+    }
+
     /// Passes each complete reply to `complete`. An error takes the place of a dropped one.
     pub(crate) fn take_replies(
         &mut self,
@@ -51,10 +58,16 @@ impl ReplyBuffer {
         Ok(())
     }
 
-    /// Drops the incomplete reply unless `is_kept` accepts its present length. The first bytes belong to the upstream's
+    /// Drops the incomplete reply unless `is_kept` accepts its length, as far as that is known. The first bytes belong to the upstream's
     /// own buffer, so no refusal is ever dropped.
     pub(crate) fn limit_incomplete(&mut self, is_kept: impl FnOnce(usize) -> bool) {
-        if !self.is_dropping && (self.bytes.len() <= GATEWAY_READ_BYTES || is_kept(self.bytes.len())) {
+        if !self.is_dropping && self.bytes.len() <= GATEWAY_READ_BYTES {
+            return;
+        }
+        let known_bytes = self.framer.known_bytes().clamp(self.bytes.len(), GATEWAY_REPLY_MAX_BYTES);
+        if !self.is_dropping && is_kept(known_bytes) {
+            // Growth needs the old and the new buffer at once, so a long string gets its room in one step.
+            self.bytes.reserve(known_bytes - self.bytes.len() + GATEWAY_READ_BYTES);
             return;
         }
         self.is_dropping = true;

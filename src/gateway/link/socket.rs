@@ -49,6 +49,17 @@ impl LinkSocket {
         Ok(self)
     }
 
+    /// Each blocked client has a link, whose buffers are in no account. So they keep their full size only during a transfer.
+    fn shrink_if_idle(&mut self) {
+        if self.input.is_empty() && self.output.is_empty() {
+            for buffer in [&mut self.input, &mut self.plaintext, &mut self.output] {
+                if buffer.capacity() >= GATEWAY_READ_BYTES {
+                    *buffer = Vec::with_capacity(GATEWAY_READ_BYTES / 4);
+                }
+            }
+        }
+    }
+
     /// Writes to the socket once.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let length = ready!(Pin::new(&mut self.transport).poll_write(cx, &self.output))?;
@@ -76,7 +87,11 @@ impl AsyncRead for LinkSocket {
             } else {
                 GATEWAY_READ_BYTES
             });
-            if ready!(pin!(link.transport.read_buf(&mut link.input)).poll(cx))? == 0 {
+            let Poll::Ready(length) = pin!(link.transport.read_buf(&mut link.input)).poll(cx)? else {
+                link.shrink_if_idle();
+                return Poll::Pending;
+            };
+            if length == 0 {
                 // Requests and replies have their own framing, so none can be truncated unnoticed.
                 return Poll::Ready(Ok(()));
             }

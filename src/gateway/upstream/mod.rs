@@ -502,7 +502,10 @@ impl Upstream {
         for _ in 0..YIELD_AFTER_READS {
             input.bytes.reserve(GATEWAY_READ_BYTES);
             match pin!(stream.read_buf(&mut input.bytes)).poll(cx)? {
-                Poll::Pending => return Ok(()),
+                Poll::Pending => {
+                    input.release_if_idle(state.purpose == Purpose::Requests);
+                    return Ok(());
+                }
                 Poll::Ready(0) => return Err(UnexpectedEof.into()),
                 Poll::Ready(_) => {}
             }

@@ -1,5 +1,6 @@
 //! The memory of each client, and the sum over all. [`crate::memory::clients`] keeps it within its bound.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::clients::lent_values::LentValues;
@@ -24,10 +25,14 @@ pub struct ClientMemory {
     shared_bytes: AtomicUsize,
     /// The part of the sum for the unsent replies of links.
     link_reply_bytes: AtomicUsize,
+    /// The part of the sum for requests in flight, without the lent values.
+    in_flight_bytes: AtomicUsize,
     /// The part of the sum for values that only replies keep alive.
     pub lent_values: LentValues,
     /// The memory of the threads' Lua interpreters and hot values as of the last tick. It is in the ledger, but not in the sum.
     pub(crate) threads_bytes: AtomicU64,
+    /// The long changes that are arriving from primaries. They are in flight, but not in the sum either.
+    pub(crate) arriving_bytes: Arc<AtomicUsize>,
     /// The bytes by which the sum was last below its bound.
     pub(crate) free_bytes: AtomicUsize,
     pub(crate) awaits_victims: AtomicBool,
@@ -47,6 +52,12 @@ impl ClientMemory {
             + self.lent_values.orphaned_bytes() as u64
     }
 
+    /// The part of the sum for requests that have begun to run, and for their replies.
+    pub(crate) fn in_flight_bytes(&self) -> i64 {
+        self.in_flight_bytes.load(Ordering::Relaxed).cast_signed().max(0) as i64
+            + self.lent_values.orphaned_bytes() as i64
+    }
+
     /// Replaces the part of the sum that belongs to no single client.
     pub(crate) fn set_shared_bytes(&self, bytes: usize) {
         let before = self.shared_bytes.swap(bytes, Ordering::Relaxed);
@@ -64,6 +75,11 @@ impl ClientMemory {
     pub(crate) fn count(&self, client: &Client) -> usize {
         let own_bytes = client.memory_bytes().saturating_sub(client.turn_bytes.load(Ordering::Relaxed));
         let bytes = if client.has(flag::NO_EVICT) { 0 } else { own_bytes };
+        replace_share(
+            &self.in_flight_bytes,
+            &client.counted_in_flight_bytes,
+            client.in_flight_bytes().min(bytes),
+        );
         replace_share(&self.total_bytes, &client.counted_bytes, bytes);
         if client.has(flag::LINK) {
             replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
@@ -89,6 +105,7 @@ impl ClientMemory {
     pub(super) fn release(&self, client: &Client) {
         replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, GONE);
         replace_share(&self.total_bytes, &client.counted_bytes, GONE);
+        replace_share(&self.in_flight_bytes, &client.counted_in_flight_bytes, GONE);
         self.awaits_victims.store(false, Ordering::Relaxed);
     }
 }
@@ -131,6 +148,20 @@ impl Client {
             + self.cold_read_bytes.load(Ordering::Relaxed)
             + self.reserved_bytes.load(Ordering::Relaxed)
             + self.reply_bytes()
+    }
+
+    /// The memory of its requests that have begun to run. Those of a link have begun at its gateway.
+    fn in_flight_bytes(&self) -> usize {
+        if self.has(flag::PUBSUB | flag::MONITOR | flag::STRANGER) {
+            return 0;
+        }
+        let bytes = |account: &AtomicUsize| account.load(Ordering::Relaxed);
+        let mut sum =
+            bytes(&self.gateway_bytes) + bytes(&self.reserved_bytes) + bytes(&self.output_memory_bytes);
+        if self.has(flag::LINK) {
+            sum += bytes(&self.query_bytes) + bytes(&self.query_free_bytes) + bytes(&self.queued_bytes);
+        }
+        sum
     }
 
     fn reply_bytes(&self) -> usize {

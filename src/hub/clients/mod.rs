@@ -208,6 +208,8 @@ pub struct Client {
     counted_bytes: AtomicUsize,
     /// On a link, the part of that share for unsent replies.
     counted_reply_bytes: AtomicUsize,
+    /// Its share of the sum for requests in flight.
+    counted_in_flight_bytes: AtomicUsize,
     pub net_input_bytes: Count,
     pub net_output_bytes: Count,
     /// Number of executed requests.
@@ -255,6 +257,7 @@ impl Client {
             turn_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),
+            counted_in_flight_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),
             net_output_bytes: Count::default(),
             commands: Count::default(),

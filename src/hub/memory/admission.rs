@@ -13,10 +13,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::Hub;
 use crate::clients::{Client, flag, signal};
-use larder_base::budget::{PROGRESS_MS, progress_bytes};
+use larder_base::budget::{Budget, PROGRESS_MS, progress_bytes};
 use larder_base::limits::READ_BYTES;
 use larder_base::lock::Mutex;
 use larder_config::Config;
+
+/// The most copies of its request that a command makes: a script has one in its heap, and one in a call or in its reply.
+pub const REQUEST_COPIES_MAX: usize = 2;
 
 /// The answer to a request for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,15 +36,16 @@ pub enum Grant {
 pub enum Purpose {
     /// A buffer that fills as its bytes arrive. No key is evicted for its empty part, so the turn must ask again before each read.
     Input,
+    /// The reply of the next request, or the copies of its arguments.
     Reply,
 }
 
 impl Purpose {
-    /// The room with which a client may take `bytes` without the turn. A command may copy its request twice without asking, as a
-    /// script does into its heap and its reply.
+    /// The room with which a client may take `bytes` without the turn. Input leaves room for its copies, or complete requests
+    /// would fill the memory while they wait for that.
     fn needed_room(self, bytes: usize) -> i64 {
         match self {
-            Self::Input => 3 * bytes as i64,
+            Self::Input => ((1 + REQUEST_COPIES_MAX) * bytes) as i64,
             Self::Reply => bytes as i64,
         }
     }
@@ -98,6 +102,8 @@ pub struct Ticket {
     first_commands: u64,
     /// Monotonic time at which it was first at the head of the queue.
     head_since_ms: Option<u64>,
+    /// Monotonic time at which no key could first be evicted for it.
+    refused_since_ms: Option<u64>,
     /// The client has been told to wait since the last [`Self::is_needed`].
     is_waiting: bool,
 }
@@ -138,6 +144,7 @@ impl Ticket {
             first_bytes: client.memory_bytes(),
             first_commands: client.commands.get(),
             head_since_ms: None,
+            refused_since_ms: None,
             is_waiting: false,
         }
     }
@@ -164,7 +171,9 @@ impl Ticket {
         let is_back = self.client.commands.get() != self.first_commands && bytes <= usual_bytes;
         let room_bytes = self.hub.client_bounds(config).room.max(READ_BYTES as i64);
         self.set_turn(bytes.clamp(1, self.client.turn_bytes.load(Relaxed)), 0);
-        !is_back && bytes as i64 > room_bytes
+        let input_bytes = self.client.query_bytes.load(Relaxed) + self.client.query_free_bytes.load(Relaxed);
+        let copied_bytes = if input_bytes > 2 * READ_BYTES { REQUEST_COPIES_MAX * input_bytes } else { 0 };
+        !is_back && (bytes + copied_bytes) as i64 > room_bytes
     }
 
     /// Whether the client still waits or needs its turn. Its connection asks at the end of each poll.
@@ -205,10 +214,28 @@ impl Ticket {
         }
         self.set_turn(self.client.memory_bytes() + wanted_bytes - empty_bytes, empty_bytes);
         hub.count_client_memory(&self.client, &hub.config.load());
-        match hub.keyspace.reclaimer(hub.keyspace.shard_map().any_shard(self.client.id)).for_turn() {
-            Ok(()) => Grant::Granted,
-            Err(_) => Grant::Refused,
+        match hub.keyspace.reclaimer(hub.keyspace.shard_map().any_shard(self.client.id)).for_clients() {
+            Ok(_) => Grant::Granted,
+            Err(_) => self.wait_without_victim(purpose.needed_room(wanted_bytes)),
         }
+    }
+
+    /// Lets the turn wait although no key may be evicted, if other clients or the primaries of the copies can free what it lacks.
+    fn wait_without_victim(&mut self, wanted_bytes: i64) -> Grant {
+        let hub = &self.hub;
+        let budget = hub.keyspace.ledger.budget();
+        let passing_bytes = budget.clients + budget.excess().clamp(0, budget.copies);
+        let mono_ms = hub.clock.mono_ms();
+        // Within that time, the clients that have stalled are disconnected.
+        let deadline_ms = *self.refused_since_ms.get_or_insert(mono_ms) + 2 * PROGRESS_MS;
+        if budget.data - budget.data_max() > passing_bytes || mono_ms >= deadline_ms {
+            return Grant::Refused;
+        }
+        self.is_waiting = true;
+        if let Some(waiter) = hub.process.admissions.queue.lock().waiters.get_mut(&self.number) {
+            waiter.wanted_bytes = Some(wanted_bytes);
+        }
+        Grant::Later
     }
 }
 
@@ -259,7 +286,7 @@ impl Hub {
         ticket.get_or_insert_with(|| Ticket::new(self, client)).ask(wanted_bytes, purpose)
     }
 
-    /// Disconnects the clients that have stalled, as far as others need their memory. The timer calls it.
+    /// Disconnects the clients that have stalled, as far as other clients or keys need their memory. The timer calls it.
     pub(super) fn evict_stalled_clients(&self, config: &Config) {
         let admissions = &self.process.admissions;
         let mut progress = admissions.progress.lock();
@@ -272,7 +299,8 @@ impl Hub {
             .values()
             .filter_map(|waiter| Some((waiter.client.id, waiter.wanted_bytes?)))
             .collect();
-        if queue.waiters.is_empty() {
+        let displaced_bytes = Budget { turn: 0, ..self.keyspace.ledger.budget() }.displaced();
+        if queue.waiters.is_empty() && displaced_bytes == 0 {
             return;
         }
         drop(queue);
@@ -289,7 +317,7 @@ impl Hub {
                 known.get(&client.id).filter(|last| moved_bytes < last.moved_bytes + progress_bytes(bytes));
             let last = earlier.copied().unwrap_or(Progress { mono_ms, moved_bytes });
             progress.insert(client.id, last);
-            if mono_ms - last.mono_ms < PROGRESS_MS || waiting.is_empty() {
+            if mono_ms - last.mono_ms < PROGRESS_MS || waiting.is_empty() && displaced_bytes == 0 {
                 continue;
             }
             admissions.queue.lock().stalled_ms = Some(mono_ms);

@@ -4,19 +4,22 @@
 //! reports what clients share: cached scripts and tracked keys. Those have bounds of their own.
 //!
 //! Large requests and the replies of reads ask first, and wait in a shortage ([`admission`](super::admission)). Other memory cannot
-//! wait. If it takes the sum beyond its bound, clients are evicted: first those that have not authenticated, then the largest ones.
+//! wait. Keys are evicted for requests in flight, up to their share. If the sum passes its bound all the same, clients are
+//! evicted: first those that have not authenticated, then the largest ones.
 //!
 //! The eviction of a link from a gateway would fail the requests of all its clients. So the replies of all links together
 //! are limited before they are built, and links are spared until they alone exceed the limit by half.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::Hub;
 use crate::clients::{Client, flag};
 use crate::events::action::Cause;
 use larder_base::budget::{Budget, UNLIMITED};
+use larder_base::limits::READ_BYTES;
 use larder_config::Config;
 use larder_config::buffer_limits::{ClientsLimit, ScriptsLimit};
 
@@ -29,6 +32,32 @@ pub struct ClientBounds {
     pub room: i64,
     /// For one request or reply.
     pub request_max: i64,
+}
+
+/// The memory of a long change while it arrives from its primary. It counts until this value is dropped.
+#[derive(Debug, Default)]
+pub struct ArrivingChange {
+    account: Option<Arc<AtomicUsize>>,
+    bytes: usize,
+}
+
+impl ArrivingChange {
+    /// Counts more bytes, for which keys are evicted at the ceiling. The caller holds no shard.
+    pub fn add(&mut self, hub: &Hub, bytes: usize) {
+        let account = self.account.get_or_insert_with(|| Arc::clone(&hub.clients.memory.arriving_bytes));
+        account.fetch_add(bytes, Relaxed);
+        self.bytes += bytes;
+        hub.balance_clients(&hub.config.load());
+        hub.process.resident.count_incoming(&hub.keyspace, bytes);
+    }
+}
+
+impl Drop for ArrivingChange {
+    fn drop(&mut self) {
+        if let Some(account) = &self.account {
+            account.fetch_sub(self.bytes, Relaxed);
+        }
+    }
 }
 
 impl Hub {
@@ -83,7 +112,8 @@ impl Hub {
         limit_bytes.min(budget.heap_max() as usize)
     }
 
-    /// Updates a client's share of the sum, which may evict it or others. Returns whether it has a share.
+    /// Updates a client's share of the sum, which may evict it or others. Returns whether it has a share. The caller holds
+    /// no lock.
     pub fn count_client_memory(&self, client: &Client, config: &Config) -> bool {
         let before = client.counted_bytes();
         let bytes = self.clients.memory.count(client);
@@ -93,7 +123,7 @@ impl Hub {
         bytes != 0
     }
 
-    /// Publishes the sum, evicts clients if it exceeds its bound, and wakes those that have waited for memory.
+    /// Publishes the sum, evicts keys or clients if it exceeds its bound, and wakes those that have waited for memory.
     pub(super) fn balance_clients(&self, config: &Config) {
         let memory = &self.clients.memory;
         memory.lent_values.find_orphans();
@@ -101,17 +131,39 @@ impl Hub {
         let bytes = memory.bytes().cast_signed();
         let threads_bytes =
             memory.threads_bytes.load(Relaxed) + self.scripting.script_lock.heap_bytes() as u64;
-        self.keyspace.ledger.set_clients(bytes + threads_bytes.cast_signed());
+        // An explicit limit is what the operator allows to clients, whatever their requests.
+        let in_flight =
+            if config.maxmemory_clients == ClientsLimit::Auto { memory.in_flight_bytes() } else { 0 };
+        let arriving = memory.arriving_bytes.load(Relaxed) as i64;
+        self.keyspace
+            .ledger
+            .set_clients(bytes + threads_bytes.cast_signed() + arriving, in_flight + arriving);
         memory.free_bytes.store(
             Budget { clients: bytes, ..self.keyspace.ledger.budget() }
                 .room_without_asking()
                 .clamp(0, UNLIMITED) as usize,
             Relaxed,
         );
-        if bytes > bounds.max {
-            self.evict_largest(bounds.max);
+        let mut max_bytes = bounds.max;
+        if in_flight + arriving > READ_BYTES as i64 && self.evict_keys_for_clients() && in_flight > 0 {
+            max_bytes = max_bytes
+                .max(Budget { in_flight, ..self.keyspace.ledger.budget() }.clients_max_by_eviction());
+        }
+        if bytes > max_bytes {
+            self.evict_largest(max_bytes);
         }
         self.process.admissions.wake(bounds.room);
+    }
+
+    /// Brings the ledger below the ceiling. Returns false if no key may be evicted.
+    fn evict_keys_for_clients(&self) -> bool {
+        if self.clients.paused(self.clock.wall_ms()).is_some() {
+            return false;
+        }
+        let Ok(freed_bytes) = self.keyspace.reclaimer(0).for_clients() else { return false };
+        // The pages of the keys must return to the system as fast as the buffers take new ones.
+        self.process.resident.count_incoming(&self.keyspace, freed_bytes as usize);
+        true
     }
 
     #[cold]

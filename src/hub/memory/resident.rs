@@ -103,7 +103,7 @@ impl ResidentMemory {
         }
     }
 
-    /// As [`Self::count_write`], for changes that another node has sent.
+    /// As [`Self::count_write`], for callers without a countdown, such as the receivers of other nodes' changes.
     pub fn count_incoming(&self, keyspace: &Keyspace, bytes: usize) {
         thread_local! {
             static TURNOVER: RefCell<Turnover> = RefCell::default();

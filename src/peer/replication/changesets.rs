@@ -18,6 +18,7 @@ use std::mem::replace;
 use bytes::Bytes;
 
 use larder_base::slot::Slot;
+use larder_hub::memory::clients::ArrivingChange;
 
 /// Length of a part without its changes.
 pub(crate) const PART_HEAD_BYTES: usize = 14;
@@ -74,6 +75,7 @@ pub(crate) struct PartialBatch {
     chunks: Vec<Bytes>,
     rest: Vec<u8>,
     bytes: usize,
+    pub(crate) memory: ArrivingChange,
 }
 
 impl PartialBatch {

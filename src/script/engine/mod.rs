@@ -8,6 +8,7 @@ pub(crate) mod code_table;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
 
 use mlua::{Error, Function, IntoLua, Lua, LuaOptions, StdLib, Table, Value};
 
@@ -36,8 +37,11 @@ const SCRIPT_SOURCE: &str = "@user_script";
 
 /// Least live data with which an interpreter is replaced after a run, unless that is over half of its limit.
 const KEPT_MIN_BYTES: usize = 8 << 20;
-/// A run ends with a full garbage collection if the heap has grown by the limit divided by this, since the last one.
+/// A run ends with a full garbage collection if the heap has grown by its part of the garbage, since the last one. All
+/// interpreters together may keep the limit divided by this.
 const GARBAGE_SHARE: usize = 8;
+/// Each interpreter of the process has a reference, so that they can be counted.
+static INTERPRETERS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 /// Least memory of an element of `KEYS` or `ARGV`, beside its bytes.
 const WORD_BYTES: usize = 40;
 
@@ -123,6 +127,9 @@ pub struct Engine {
     base_bytes: usize,
     /// The smallest size of the heap since the last full collection.
     live_bytes: usize,
+    /// The last collection has found much more live data than the one before, probably the result of its run.
+    has_large_result: bool,
+    interpreters: Arc<()>,
     tainted: bool,
 }
 
@@ -184,6 +191,8 @@ impl Engine {
             limit_bytes,
             base_bytes,
             live_bytes: base_bytes,
+            has_large_result: false,
+            interpreters: Arc::clone(&INTERPRETERS),
             tainted: false,
         })
     }
@@ -361,14 +370,29 @@ impl Engine {
         let used_bytes = self.lua.used_memory();
         self.bridge.set_long_gc_pause(&self.lua, used_bytes < self.base_bytes + SMALL_HEAP_BYTES);
         self.live_bytes = self.live_bytes.min(used_bytes);
-        if used_bytes <= self.live_bytes + self.limit_bytes / GARBAGE_SHARE {
+        // A collection visits all live data, so it is not worth less garbage than that.
+        let all_garbage_bytes = self.limit_bytes / GARBAGE_SHARE;
+        let part_bytes = all_garbage_bytes / (Arc::strong_count(&self.interpreters) - 1);
+        let max_bytes = self.live_bytes + self.live_bytes.clamp(part_bytes, all_garbage_bytes);
+        if used_bytes <= max_bytes {
             return;
         }
         let is_released = !runs_scripts || self.set_keys_argv(Value::Nil, Value::Nil).is_ok();
         let is_collected = is_released && self.lua.gc_collect().is_ok();
         self.live_bytes = self.lua.used_memory();
+        self.has_large_result = self.live_bytes > max_bytes;
         let kept_bytes = (self.limit_bytes / 4).max(KEPT_MIN_BYTES).min(self.limit_bytes / 2);
         self.tainted |= !is_collected || self.live_bytes > self.base_bytes + kept_bytes;
+    }
+
+    /// Frees a large result of the last run, after its caller has dropped it. Returns the memory that the interpreter keeps.
+    #[inline]
+    pub fn free_result(&mut self) -> usize {
+        if std::mem::take(&mut self.has_large_result) {
+            self.tainted |= self.lua.gc_collect().is_err();
+            self.live_bytes = self.lua.used_memory();
+        }
+        self.used_bytes()
     }
 
     /// Whether the interpreter must be replaced before the next run.

@@ -21,11 +21,12 @@ use tracing::info;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::scratch::Scratch;
-use larder_base::limits::{DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
+use larder_base::limits::{DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, READ_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_config::Config;
 use larder_hub::clients::flag;
+use larder_hub::memory::admission::REQUEST_COPIES_MAX;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
 
@@ -48,6 +49,13 @@ impl Backpressure {
             *self = Self::Normal;
         }
     }
+}
+
+/// The most input that a connection reads behind a request that waits. That input cannot run yet, so it gets no turn in a shortage.
+fn read_ahead_bytes(worker: &WorkerLocal) -> usize {
+    let config = worker.state.config();
+    let room_bytes = worker.hub.client_bounds(config).room.max(0) as usize;
+    (room_bytes / (1 + REQUEST_COPIES_MAX)).max(READ_BYTES / 2).min(config.backlog_bytes())
 }
 
 /// Limits the next reply on a link from a gateway, whatever the replies to other clients before it. Returns its start.
@@ -164,14 +172,14 @@ impl Connection {
         !self.movable.session.authenticated && self.movable.blocked.is_none()
     }
 
-    /// Reads on while the next request must wait, up to [`Config::backlog_bytes`].
+    /// Reads on while the next request must wait, up to [`read_ahead_bytes`].
     pub(super) fn read_backlog(
         &mut self,
         cx: &mut Context<'_>,
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        let backlog_bytes = scratch.worker.state.config().backlog_bytes();
+        let backlog_bytes = read_ahead_bytes(&scratch.worker);
         self.read_more(cx, scratch, budget, backlog_bytes)
     }
 
@@ -210,7 +218,7 @@ impl Connection {
         if self.is_unauthenticated() {
             return NextStep::Wait;
         }
-        let backlog_bytes = scratch.worker.state.config().backlog_bytes();
+        let backlog_bytes = read_ahead_bytes(&scratch.worker);
         if self.movable.input_ended || self.movable.input.len() - self.movable.consumed < backlog_bytes {
             return self.read_backlog(cx, scratch, budget);
         }

@@ -11,8 +11,9 @@ use tracing::info;
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::hold;
+use crate::connection::read_buffer::NO_ROOM;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
+use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{Closing, ReplyMemory};
@@ -284,6 +285,18 @@ impl Connection {
             .is_some_and(|pipeline| pipeline.must_wait(&mut self.movable.session, later_bytes))
         {
             return false;
+        }
+        if input.len() + self.guard.client.queued_bytes.load(Ordering::Relaxed) > READ_BYTES {
+            match self.movable.session.claim_copies(&worker.hub, worker.state.config(), args) {
+                ReplyMemory::Unasked => {}
+                ReplyMemory::Awaited(_) => return false,
+                ReplyMemory::Refused => {
+                    worker.hub.count_client_eviction(&self.guard.client, self.guard.client.memory_bytes());
+                    reply.error(&NO_ROOM);
+                    self.movable.state = ConnectionState::Closing;
+                    return true;
+                }
+            }
         }
         let link_mark =
             self.movable.session.link().is_some().then(|| backpressure::begin_link_reply(worker, reply));

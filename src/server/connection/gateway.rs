@@ -7,7 +7,6 @@ use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::held::hold;
 use crate::connection::movable::MovableState;
 use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
-use larder_base::limits::READ_BYTES;
 use larder_base::slot::Slot;
 use larder_command::core::context::WorkerLocal;
 use larder_gateway::RemoteBlockingCommand;
@@ -119,14 +118,6 @@ impl Connection {
         if is_blocked && self.is_leaving() {
             // The client needs no reply any more.
             return Some(NextStep::Close);
-        }
-        // Requests that are read ahead are copied later without asking for memory, so they get none in a shortage.
-        let config = scratch.worker.state.config();
-        if self.guard.client.memory_bytes() > READ_BYTES
-            && scratch.worker.hub.client_bounds(config).room < config.backlog_bytes() as i64
-            && !is_blocked
-        {
-            return Some(NextStep::Wait);
         }
         // Reading also notices when the client disconnects.
         Some(self.read_backlog(cx, scratch, budget))

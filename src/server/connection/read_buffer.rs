@@ -29,7 +29,8 @@ const OPTIONS_BYTES: usize = 128;
 /// and the growth copies a seventh of the value at most.
 const GROWTH_FACTOR: usize = 8;
 
-const NO_ROOM: Error = Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
+pub(super) const NO_ROOM: Error =
+    Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
 
 impl Connection {
     /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The connection has no
@@ -281,7 +282,8 @@ impl Connection {
         let config = worker.state.config();
         let all_bytes = self.guard.client.output_memory_bytes.load(Ordering::Relaxed) + bytes;
         // Only a client that sends on without reading has so many earlier replies.
-        if all_bytes > worker.hub.client_bounds(config).request_max as usize + config.backlog_bytes() {
+        let max_bytes = worker.hub.client_bounds(config).request_max as usize + config.backlog_bytes();
+        if all_bytes > max_bytes && !self.guard.client.has(flag::NO_EVICT | flag::LINK) {
             worker.hub.evict_client(&self.guard.client, all_bytes);
             return false;
         }

@@ -27,6 +27,7 @@ pub struct Ledger {
     /// The keys of slots that are neither owned nor replicated.
     stray: AtomicI64,
     clients: AtomicI64,
+    in_flight: AtomicI64,
     turn: AtomicI64,
     /// Free cells that count as available under any limit, because they are not worth defragmenting.
     free_cells_min: i64,
@@ -53,6 +54,7 @@ impl Ledger {
             leaving: self.stray.load(Relaxed)
                 + (self.totals.reusable.load(Relaxed) - self.free_cells_max()).max(0),
             clients: self.clients.load(Relaxed),
+            in_flight: self.in_flight.load(Relaxed),
             turn: self.turn.load(Relaxed),
         }
     }
@@ -100,11 +102,13 @@ impl Ledger {
         self.totals.used.fetch_add(bytes, Relaxed);
     }
 
-    /// Sets [`Budget::clients`].
-    pub fn set_clients(&self, bytes: i64) {
-        // Each write reads this cache line, so it is left alone for small changes.
-        if self.clients.load(Relaxed).abs_diff(bytes) >= READ_BYTES as u64 {
-            self.clients.store(bytes, Relaxed);
+    /// Sets [`Budget::clients`] and [`Budget::in_flight`].
+    pub fn set_clients(&self, bytes: i64, in_flight_bytes: i64) {
+        for (account, bytes) in [(&self.clients, bytes), (&self.in_flight, in_flight_bytes)] {
+            // Each write reads this cache line, so it is left alone for small changes.
+            if account.load(Relaxed).abs_diff(bytes) >= READ_BYTES as u64 {
+                account.store(bytes, Relaxed);
+            }
         }
     }
 

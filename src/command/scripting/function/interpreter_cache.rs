@@ -185,7 +185,8 @@ impl FunctionCache {
 
     /// Reports the interpreter's memory to the hub. Call after every run.
     pub(crate) fn report_memory(&mut self, hub: &Hub) {
-        let used_bytes = self.interpreter.as_mut().map_or(0, |interpreter| interpreter.engine().used_bytes());
+        let used_bytes =
+            self.interpreter.as_mut().map_or(0, |interpreter| interpreter.engine().free_result());
         if let Some(change) = self.reported_memory.update(used_bytes) {
             hub.scripting.functions.add_interpreter_bytes(change);
         }

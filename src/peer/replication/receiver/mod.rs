@@ -566,6 +566,7 @@ impl ReplicaReceiver {
                 None if ends_batch => vec![message.payload.slice_ref(changes)],
                 begun => {
                     let mut batch = begun.unwrap_or_default();
+                    batch.memory.add(&self.hub, changes.len());
                     batch.push(changes);
                     if !ends_batch {
                         copies.batches.insert(shard, batch);

@@ -1,0 +1,125 @@
+//! Commands, links and replicas copy large values. Clients that read their replies stay connected, and the bound holds.
+
+use std::net::SocketAddr;
+use std::thread;
+
+use super::{GATEWAY_PORT, MEGABYTE, peak_bytes};
+use crate::support::client::{Client, encode};
+use crate::support::cluster::Cluster;
+use crate::support::compression::NEVER;
+use crate::support::documents::count;
+use crate::support::server::{Server, wait_until};
+
+const FLAGS: [&str; 4] = ["--maxmemory", "64mb", "--threads", "4"];
+const PEAK_MAX_BYTES: usize = (64 + 64 / 4 + 32) * MEGABYTE;
+const VALUE_BYTES: usize = 5 * MEGABYTE;
+const CLIENTS: usize = 12;
+/// The pipelines of a client, in which `K` stands for its key and `V` for the value.
+const PIPELINES: [&[&[&str]]; 5] = [
+    &[&["EVAL", "return ARGV[1]", "1", "K", "V"]],
+    &[&["MULTI"], &["SET", "K", "V"], &["GETDEL", "K"], &["EXEC"]],
+    &[&["BLPOP", "K", "0.2"], &["ECHO", "V"]],
+    &[&["SET", "K", "V"], &["GETDEL", "K"]],
+    &[&["RPUSH", "K", "V"], &["LPOP", "K"]],
+];
+
+fn fill(client: &mut Client) {
+    for number in 0..440 {
+        client.check(&format!("SETRANGE fill:{number} 249999 x"), "250000");
+    }
+}
+
+fn run_client(address: SocketAddr, number: usize, pipeline: &[&[&str]]) {
+    let mut client = Client::connect(address).expect("a connection");
+    let key = format!("key:{number}");
+    let value = "v".repeat(VALUE_BYTES);
+    let mut requests = Vec::new();
+    for request in pipeline {
+        let words = request.iter().map(|word| match *word {
+            "K" => key.as_str(),
+            "V" => value.as_str(),
+            other => other,
+        });
+        requests.extend(encode(&words.collect::<Vec<_>>()));
+    }
+    for _ in 0..3 {
+        client.send_raw(&requests);
+        for request in pipeline {
+            let reply = client.reply();
+            assert!(!reply.is_error(), "{request:?}: {reply}");
+        }
+    }
+}
+
+fn check_peaks(processes: &[u32], case: &str) {
+    for process in processes {
+        let bytes = peak_bytes(*process);
+        assert!(bytes <= PEAK_MAX_BYTES, "{case}: a peak of {} MB", bytes / MEGABYTE);
+    }
+}
+
+fn check_pipelines(address: SocketAddr, processes: &[u32]) {
+    for pipeline in PIPELINES {
+        fill(&mut Client::connect(address).expect("a connection"));
+        thread::scope(|scope| {
+            for number in 0..CLIENTS {
+                scope.spawn(move || run_client(address, number, pipeline));
+            }
+        });
+        check_peaks(processes, &format!("{pipeline:?}"));
+    }
+}
+
+fn start_cluster() -> (Cluster, SocketAddr) {
+    let port = GATEWAY_PORT.to_string();
+    let cluster = Cluster::start(3, &[&FLAGS[..], &NEVER[..], &["--gateway-port", &port]].concat());
+    cluster.wait_ok();
+    let gateway = SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT);
+    (cluster, gateway)
+}
+
+#[test]
+fn copies_are_bounded_on_a_single_server() {
+    let server = Server::start(&[&FLAGS[..], &NEVER[..]].concat());
+    check_pipelines(server.address(), &[server.pid()]);
+    let mut client = server.connect();
+    fill(&mut client);
+    let reply = client.cmd(&["EVAL", "return #ARGV[1]", "0", &"v".repeat(50 * MEGABYTE)]).to_string();
+    assert!(reply.contains("maxmemory"), "{reply}");
+    check_peaks(&[server.pid()], "an argument that cannot be copied");
+}
+
+#[test]
+fn copies_are_bounded_at_a_gateway_and_its_replicas() {
+    let (cluster, gateway) = start_cluster();
+    check_pipelines(gateway, &[0, 1, 2].map(|node| cluster.pid(node)));
+}
+
+/// The replies of scripts cannot wait, and together take more than the margin. With one thread, one is built at a time.
+#[test]
+fn keys_give_way_to_replies_until_their_clients_have_stalled() {
+    let server = Server::start(&[&["--maxmemory", "64mb", "--threads", "1"], &NEVER[..]].concat());
+    let mut observer = server.connect();
+    fill(&mut observer);
+    let request = || {
+        let mut client = server.connect();
+        client.send(&[
+            "EVAL",
+            "local t = {} for i = 1, 90 do t[i] = ARGV[1] end return t",
+            "0",
+            &"v".repeat(100_000),
+        ]);
+        client
+    };
+    let mut clients: Vec<Client> = (0..4).map(|_| request()).collect();
+    for client in &mut clients {
+        assert_eq!(client.reply().items().len(), 90);
+    }
+    assert_eq!(count(&mut observer, "evicted_clients"), 0);
+    let _stalled: Vec<Client> = (0..4).map(|_| request()).collect();
+    wait_until("a stalled client is disconnected", || {
+        fill(&mut observer);
+        count(&mut observer, "evicted_clients") > 0
+    });
+    check_peaks(&[server.pid()], "replies of scripts");
+}
