@@ -18,8 +18,8 @@ x-node: &node
   # The image's entry point is for replacing Redis's image, and starts as root.
   entrypoint: [/larder]
   user: "999:999"
-  # LARDER_CLUSTER_DRAIN_TIMEOUT, LARDER_SHUTDOWN_TIMEOUT and a reserve. Then the container is killed.
-  stop_grace_period: 45s
+  # LARDER_CLUSTER_DRAIN_TIMEOUT, LARDER_SHUTDOWN_TIMEOUT and the time to save 64 GB at 100 MB/s. Then the container is killed.
+  stop_grace_period: 12m
   # A node takes three quarters of its memory for data, and a thread for each processor.
   mem_limit: ${LARDER_MEMORY:-512m}
   cpus: ${LARDER_CPUS:-1}

@@ -21,8 +21,8 @@ resources:
 # Any parameter of config/README.md, except for ports, paths and secrets. A change replaces the pods one by one.
 config:
   logformat: json
-  # Seconds in which a stopping pod gives its keys to the others. The pod's grace period follows from it, so it also
-  # bounds the time for a snapshot. Allow 10 seconds for each GB of plain values.
+  # Seconds in which a stopping pod gives its keys to the others. The pod's grace period follows from it, and adds
+  # the time to save 64 GB.
   cluster-drain-timeout: 120
   shutdown-timeout: 10
   # A stopping pod drains, unless all pods stop within these seconds. Then each saves its own keys.
@@ -63,8 +63,8 @@ tls:
 # A volume for each pod, with the node's identity and its snapshot. Without it, a stop of all pods loses all keys.
 persistence:
   enabled: true
-  # A snapshot has the plain values, so with compression it can be ten times the memory for data. `larder status` warns
-  # before the volume is too small. With `compression: "no"`, the memory limit is enough.
+  # Make it as large as the memory limit, which is enough for the file of a stop. SAVE writes plain values, which can take
+  # ten times as much. `larder status` warns before the volume is too small.
   size: 8Gi
   # Empty for the default StorageClass.
   storageClass: ""

@@ -159,11 +159,11 @@ parameters! {
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "allkeys-lru").mutable();
-        /// Whether strings are compressed in memory, with a dictionary that is trained on them. `auto` begins at half of
-        /// `maxmemory`. Clients and snapshots get the plain bytes, so a snapshot can be several times `maxmemory`. As
+        /// Whether strings and small hashes are compressed in memory, with a dictionary that is trained on them. `auto` begins near
+        /// `maxmemory`, and `yes` at once. An RDB file has the plain bytes, so it can be several times `maxmemory`. As
         /// `redis-server`, or with a `redis.conf`, the default is `no`.
         compression: Compression = Param::typed("compression", "auto").mutable();
-        /// For tests of compression: every string is compressed, and the dictionary changes several times a second.
+        /// For tests of compression: every string and hash is compressed, and the dictionary changes several times a second.
         debug_compress_all: bool = Param::typed("debug-compress-all", "no").mutable().unlisted();
         /// Whether FLUSHALL and FLUSHDB without ASYNC or SYNC free memory in the background.
         lazyfree_lazy_user_flush: bool = Param::typed("lazyfree-lazy-user-flush", "no").mutable();
@@ -230,8 +230,10 @@ parameters! {
         /// Directory for the snapshot, and for a cluster node's id and slot table. Empty for none; a restart then
         /// loses all keys, and a node restarts as a new one. With `save`, the default is the working directory.
         dir: String = Param::typed("dir", "");
-        /// Name of the snapshot in `dir`, an RDB file that is loaded at the start.
+        /// Name of the snapshot in `dir`, an RDB file that is loaded at the start. A stop writes its own file, with the suffix `.restart`.
         dbfilename: FileName = Param::typed("dbfilename", "dump.rdb");
+        /// Whether RDB files compress their strings by LZF, as in Redis.
+        rdbcompression: bool = Param::typed("rdbcompression", "yes").mutable();
         /// Pairs of seconds and changes: a snapshot is saved when both have been reached since the last one. Empty for
         /// no periodic snapshots.
         save: SavePoints = Param::typed("save", "").mutable().many();

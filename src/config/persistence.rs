@@ -99,6 +99,11 @@ impl Value for HostAndPort {
 }
 
 impl Config {
+    /// The file that a stop writes for the next process; `None` without `dir`.
+    pub fn restart_path(&self) -> Option<PathBuf> {
+        Some(larder_base::file::with_suffix(&self.snapshot_path()?, ".restart"))
+    }
+
     /// The file of the flash tier; `None` without a tier.
     pub fn flash_path(&self) -> Option<PathBuf> {
         let dir = if self.flash_dir.is_empty() { &self.dir } else { &self.flash_dir };

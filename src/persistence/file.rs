@@ -83,11 +83,16 @@ impl Drop for ReplacingFile {
     }
 }
 
-/// Saves a snapshot at `path`, and reports it in the status and the log.
+/// Saves the RDB file or the restart file in `dir`, if there is one, and reports it in the status and the log.
 ///
 /// # Errors
 /// One line for the operator. The last snapshot is unchanged.
-pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<()> {
+pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow::Result<()> {
+    let config = hub.config.load();
+    let Some((rdb_path, restart_path)) = config.snapshot_path().zip(config.restart_path()) else {
+        return Ok(());
+    };
+    let path = if recipient == Recipient::Successor { &restart_path } else { &rdb_path };
     let started_ms = hub.clock.wall_ms();
     let changes = hub.stats.changes();
     let total_keys =
@@ -99,8 +104,16 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<
     }
     let attempt = || {
         let mut file = ReplacingFile::create(path, options.pace)?;
-        let saved = write_snapshot(hub, &mut file, Recipient::Successor, options)?;
-        file.commit().map(|()| saved)
+        let saved = write_snapshot(hub, &mut file, recipient, options)?;
+        file.commit()?;
+        // The restart file is outdated now. That of a cluster node is removed when the cluster has decided on its keys.
+        if recipient == Recipient::Anyone
+            && hub.cluster.is_enabled() == options.node.is_some()
+            && restart_path.exists()
+        {
+            fs::remove_file(&restart_path)?;
+        }
+        Ok(saved)
     };
     let is_interrupted = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted;
     let mut result = attempt();
@@ -112,7 +125,7 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<
     // A node never loads an earlier snapshot, so that must not take the room of the one of its shutdown.
     let result = match result {
         Err(error) if options.node.is_some() && error.kind() == io::ErrorKind::StorageFull => {
-            fs::remove_file(path).map_err(|_| error).and_then(|()| attempt())
+            fs::remove_file(&rdb_path).map_err(|_| error).and_then(|()| attempt())
         }
         result => result,
     };

@@ -13,7 +13,7 @@ use tracing::{error, info, warn};
 use crate::file;
 use crate::redis::follow::local;
 use crate::redis::serve;
-use crate::save::SaveOptions;
+use crate::save::{Recipient, SaveOptions};
 use crate::upgrade::Program;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
@@ -127,9 +127,9 @@ impl Jobs {
     }
 
     fn start_save(&mut self) {
-        let Some(path) = self.hub.config.load().snapshot_path() else {
+        if self.hub.config.load().dir.is_empty() {
             return;
-        };
+        }
         let now_ms = self.hub.clock.wall_ms();
         if self.save.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
@@ -149,7 +149,8 @@ impl Jobs {
                     is_stopping.load(Ordering::Acquire) || hub.persistence.has(Restriction::Loading);
                 if must_end { Err(io::Error::other("the server is stopping or loading")) } else { Ok(()) }
             };
-            let saved = file::save(&hub, &path, SaveOptions { pace, node: None, progress: &progress });
+            let saved =
+                file::save(&hub, Recipient::Anyone, SaveOptions { pace, node: None, progress: &progress });
             saved.unwrap_or_else(|reason| error!("{reason:#}"));
         });
     }

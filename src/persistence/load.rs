@@ -8,29 +8,32 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use crate::save::NODE_FIELD;
+use crate::save::{KEYS_FIELD, NODE_FIELD, REPLACED_FIELD, RESTART_HEAD_SECTIONS, fingerprint};
 use larder_base::crc64::continue_crc64;
 use larder_base::format::UnknownLevel;
-use larder_base::lock::{Mutex, RwLock};
+use larder_base::lock::Mutex;
 use larder_base::slot::SLOT_COUNT;
 use larder_cluster::saved_node::SavedNode;
 use larder_command::data::access::thresholds;
 use larder_command::import_client::ImportClient;
+use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::LoadStatus;
 use larder_hub::memory::allocator;
 use larder_rdb::item::{self, Format, FormatError, HEADER_BYTES, Item, KeyRecord};
 use larder_rdb::reader::{Batch, BatchReader, ReadError};
+use larder_rdb::restart::compressed_value;
 use larder_rdb::section::{self, Section, SectionReader, Trailer};
 use larder_rdb::skipped::SkippedKeys;
 use larder_resp::args::OwnedArgs;
 use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
-use larder_store::compression::snapshot::DICTIONARY_FIELD;
+use larder_store::compression::snapshot::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::db::put::NewValue;
 use larder_store::flash::restart::StubLoader;
 use larder_store::value::Thresholds;
@@ -55,6 +58,8 @@ pub(crate) struct Loaded {
     pub is_outdated: bool,
     /// A node has written the file in a format that this release does not read. No key was loaded.
     pub unknown_level: Option<UnknownLevel>,
+    /// The number of keys that a restart file names.
+    pub saved_keys: Option<u64>,
     functions: Vec<Vec<u8>>,
 }
 
@@ -90,7 +95,8 @@ struct Loader<'a> {
     parts: Mutex<Option<(Parts<'a>, u64)>>,
     order: Mutex<LoadOrder>,
     loaded: Mutex<Loaded>,
-    stubs: RwLock<StubLoader>,
+    stubs: StubLoader,
+    dictionaries: Dictionaries,
 }
 
 /// Parts end in any order. A slot counts as loaded when all parts up to its last one have ended.
@@ -116,28 +122,37 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         Err(error) => return Loaded { error: Some(error.to_string()), ..Loaded::default() },
     };
     let is_own = matches!(parts, Parts::Own(_));
-    // The first part of another program's file already has keys.
-    if hub.cluster.is_enabled() && !is_own {
-        return Loaded { is_outdated: true, ..Loaded::default() };
+    let mut loaded = Loaded::default();
+    let mut stubs = StubLoader::default();
+    let mut dictionaries = Dictionaries::default();
+    let head = if is_own { read_head(file, bytes) } else { Vec::new() };
+    if hub.cluster.is_enabled() {
+        match field(&head, NODE_FIELD)
+            .map_or(Ok(None), |value| SavedNode::decode(value, config.format_levels()))
+        {
+            Ok(Some(node)) => loaded.node = Some(node),
+            other => return Loaded { is_outdated: true, unknown_level: other.err(), ..loaded },
+        }
     }
-    if !is_own {
-        hub.keyspace.start_flash();
+    // The checkpoint of the flash tier and the dictionaries must come before any key.
+    for (name, value) in &head {
+        if name == DICTIONARY_FIELD.as_bytes() {
+            dictionaries.add(value, Some(&hub.keyspace));
+        } else {
+            stubs.add_field(&hub.keyspace, name, value);
+        }
     }
+    hub.keyspace.start_flash();
     let loader = Loader {
         hub,
         thresholds: thresholds(&config),
         databases: config.databases,
         parts: Mutex::new(Some((parts, 0))),
         order: Mutex::new(LoadOrder { logged_ms: hub.clock.wall_ms(), ..LoadOrder::default() }),
-        loaded: Mutex::default(),
-        stubs: RwLock::default(),
+        loaded: Mutex::new(loaded),
+        stubs,
+        dictionaries,
     };
-    // The first section may have the checkpoint of the flash tier and the dictionaries, which must come before any key.
-    loader.load_next();
-    hub.keyspace.start_flash();
-    if hub.cluster.is_enabled() && loader.loaded.lock().node.is_none() {
-        return Loaded { is_outdated: true, ..loader.loaded.into_inner() };
-    }
     thread::scope(|scope| {
         for number in 1..config.worker_count() {
             let builder = thread::Builder::new().name(format!("larder-load-{number}"));
@@ -152,19 +167,52 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     if is_own && !loader.order.lock().is_complete {
         hub.persistence.status().load.damaged_sections += 1;
     }
+    hub.keyspace.end_restore();
     load_functions(hub, loader.loaded.into_inner())
 }
 
 /// The state of the cluster node that wrote a file at its shutdown. It reads only the first section.
 pub(crate) fn saved_node(hub: &Hub, file: &File, bytes: u64) -> Option<SavedNode> {
-    let Parts::Own(mut sections) = open(file, bytes, ITEM_MAX_BYTES_MIN).ok()? else { return None };
-    let (_, batch) = sections.next_section().ok()??.verify()?;
-    batch.items().find_map(|item| match item {
-        Ok((_, Item::Aux(name, value))) if *name == *NODE_FIELD.as_bytes() => {
-            SavedNode::decode(&value, hub.config.load().format_levels()).ok()?
+    SavedNode::decode(field(&read_head(file, bytes), NODE_FIELD)?, hub.config.load().format_levels()).ok()?
+}
+
+/// The names and values of the auxiliary fields at the start of one of Larder's files. There are none if that is damaged.
+fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let Ok(Parts::Own(mut sections)) = open(file, bytes, ITEM_MAX_BYTES_MIN) else { return Vec::new() };
+    let intact = (0..RESTART_HEAD_SECTIONS).find_map(|_| sections.next_section().ok()??.verify());
+    let mut fields = Vec::new();
+    for item in intact.iter().flat_map(|(_, batch)| batch.items()) {
+        if let Ok((_, Item::Aux(name, value))) = item {
+            fields.push((name.into_owned(), value.into_owned()));
         }
-        _ => None,
-    })
+    }
+    fields
+}
+
+fn field<'a>(head: &'a [(Vec<u8>, Vec<u8>)], wanted: &str) -> Option<&'a [u8]> {
+    head.iter().find(|(name, _)| name == wanted.as_bytes()).map(|(_, value)| &value[..])
+}
+
+/// The file in `dir` that a start loads: the restart file, unless Redis or an operator has put another RDB file beside it. A cluster
+/// node would not load that one. `None` without `dir`.
+pub(crate) fn latest_path(config: &Config) -> Option<PathBuf> {
+    let rdb_path = config.snapshot_path()?;
+    let restart_path = config.restart_path()?;
+    let is_outdated = || {
+        let present = fingerprint(&rdb_path).filter(|_| !config.is_clustered())?;
+        let file = larder_base::file::open(&restart_path).ok()?;
+        let metadata = file.metadata().ok()?;
+        let head = read_head(&file, metadata.len());
+        if field(&head, REPLACED_FIELD)? != present {
+            return Some(true);
+        }
+        // The same RDB file may have been put back. The times tell that, unless the restart file itself is a later copy.
+        let saved_seconds: u64 = str::from_utf8(field(&head, "ctime")?).ok()?.parse().ok()?;
+        let is_original =
+            metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs() <= saved_seconds;
+        Some(is_original && rdb_path.metadata().ok()?.modified().ok()? > metadata.modified().ok()?)
+    };
+    Some(if !restart_path.exists() || is_outdated() == Some(true) { rdb_path } else { restart_path })
 }
 
 fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
@@ -298,18 +346,11 @@ impl Loader<'_> {
                 }
                 Ok((_, Item::Unsupported(name))) => skip(&format!("type {name}"), 1),
                 Ok((_, Item::Function(source))) => self.loaded.lock().functions.push(source.into_owned()),
-                Ok((_, Item::Aux(name, value)))
-                    if *name == *NODE_FIELD.as_bytes() && self.hub.cluster.is_enabled() =>
-                {
-                    match SavedNode::decode(&value, self.hub.config.load().format_levels()) {
-                        Ok(node) => self.loaded.lock().node = node,
-                        Err(level) => self.loaded.lock().unknown_level = Some(level),
-                    }
+                Ok((_, Item::Aux(name, value))) if *name == *KEYS_FIELD.as_bytes() => {
+                    let keys = str::from_utf8(&value).ok().and_then(|digits| digits.parse().ok());
+                    let saved_keys = &mut self.loaded.lock().saved_keys;
+                    *saved_keys = saved_keys.iter().copied().chain(keys).min();
                 }
-                Ok((_, Item::Aux(name, value))) if *name == *DICTIONARY_FIELD.as_bytes() => {
-                    self.load_dictionary(&value);
-                }
-                Ok((_, Item::Aux(name, value))) => self.stubs.write().add_field(keyspace, &name, &value),
                 Ok(_) => {}
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),
             }
@@ -321,19 +362,9 @@ impl Loader<'_> {
         counts
     }
 
-    fn load_dictionary(&self, field: &[u8]) {
-        // A node loads no keys from such a file, and the dictionary may have pieces of keys that were flushed since.
-        if self.hub.cluster.is_enabled() && self.loaded.lock().node.is_none() {
-            return;
-        }
-        if let Some(restored) = self.hub.keyspace.restore_dictionary(field) {
-            self.stubs.write().add_dictionary(restored);
-        }
-    }
-
     /// The error is the reason why the key is skipped.
     fn decode<'k>(
-        &self,
+        &'k self,
         db: usize,
         key: KeyRecord<'k>,
         is_stub: bool,
@@ -342,8 +373,16 @@ impl Loader<'_> {
         let value = match key.kind {
             kind::STRING if is_stub => {
                 let stub = RdbReader::new(key.body).string().map_err(invalid)?;
-                NewValue::Cold(Box::new(self.stubs.read().value(&self.hub.keyspace, &key.name, &stub)?))
+                NewValue::Cold(Box::new(self.stubs.value(
+                    &self.hub.keyspace,
+                    &self.dictionaries,
+                    &key.name,
+                    &stub,
+                )?))
             }
+            kind::COMPRESSED => NewValue::Compressed(
+                compressed_value(&key, &self.dictionaries).ok_or("compressed without their dictionary")?,
+            ),
             kind::STRING => NewValue::String(RdbReader::new(key.body).string().map_err(invalid)?),
             kind => NewValue::Decoded(rdb::decode_body(kind, key.body, &self.thresholds).map_err(invalid)?),
         };

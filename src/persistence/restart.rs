@@ -1,4 +1,7 @@
 //! The snapshot at the start and at the end of a process.
+//!
+//! A stop writes the *restart file*, which has the stored bytes and is only for Larder. All other snapshots are RDB files. The start
+//! loads the later of the two.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +16,7 @@ use tracing::{error, info, warn};
 use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
 use crate::load::{self, Loaded};
-use crate::save::SaveOptions;
+use crate::save::{Recipient, SaveOptions};
 use crate::upgrade::{self, Program};
 use larder_base::file::{create, create_directory, open, with_suffix};
 use larder_base::text::counted;
@@ -124,7 +127,7 @@ pub fn find_snapshot(
             )
         })?;
     }
-    let (file, path) = match (inherited, config.snapshot_path()) {
+    let (file, path) = match (inherited, load::latest_path(config)) {
         (Some(file), _) => (file, None),
         (None, None) => return Ok(None),
         (None, Some(path)) => match open(&path) {
@@ -137,6 +140,11 @@ pub fn find_snapshot(
             }
         },
     };
+    if let Some(ignored) =
+        config.restart_path().filter(|restart| restart.exists() && path == config.snapshot_path())
+    {
+        warn!("{} is not loaded, because {} has been replaced since", ignored.display(), config.dbfilename.0);
+    }
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     hub.persistence.begin_load(bytes.max(1), hub.clock.wall_ms());
     Ok(Some(Snapshot { file, bytes, path }))
@@ -159,7 +167,8 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     let Some(Snapshot { file, bytes, path }) = snapshot else { return Ok(None) };
     let loaded = LoadedFile { path };
     info!("loading {} ({})", loaded.name(), human_memory(bytes));
-    let Loaded { node, skipped, error, is_outdated, unknown_level, .. } = load::load(hub, &file, bytes);
+    let Loaded { node, skipped, error, is_outdated, unknown_level, saved_keys, .. } =
+        load::load(hub, &file, bytes);
     if let Some(level) = unknown_level {
         bail!("{}: {level}", loaded.name());
     }
@@ -174,10 +183,14 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         );
     }
     let outdated = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
+    let read_keys = status.keys + status.expired_keys + skipped.total();
+    let lost =
+        saved_keys.map(|keys| format!(", which had {}", counted(keys.saturating_sub(read_keys), "key")));
     let problems = [
         is_outdated.then(|| outdated.to_owned()),
         error.map(|reason| format!("cannot read all of it: {reason}")),
-        (status.damaged_sections > 0).then(|| format!("damaged sections: {}", status.damaged_sections)),
+        (status.damaged_sections > 0)
+            .then(|| format!("damaged sections: {}{}", status.damaged_sections, lost.unwrap_or_default())),
         (skipped.total() > 0).then(|| format!("skipped keys: {skipped}")),
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
@@ -217,10 +230,8 @@ pub fn end(
             !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
         has_keys && hub.keeps_keys_at_shutdown()
     };
-    let save_file = || match hub.config.load().snapshot_path().filter(|_| saves()) {
-        Some(path) => file::save(hub, &path, options),
-        None => Ok(()),
-    };
+    let recipient = || if hub.ends_with_rdb_file() { Recipient::Anyone } else { Recipient::Successor };
+    let save_file = || if saves() { file::save(hub, recipient(), options) } else { Ok(()) };
     // A node saves while it still redirects clients, because its supervisor may not wait for both.
     if node.is_some() && !matches!(hub.persistence.status().ending, Ending::Upgrade { .. }) {
         jobs.stop();
@@ -230,7 +241,7 @@ pub fn end(
     }
     let listeners = wait_for_clients();
     jobs.stop();
-    if saves() {
+    if saves() && recipient() == Recipient::Successor {
         hub.keyspace.close_flash();
     }
     let ending = hub.persistence.status().ending;

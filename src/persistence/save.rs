@@ -1,12 +1,14 @@
 //! Walks the keys into an RDB file or stream. The calling thread holds a shard's lock for one step at a time, and never
 //! while it writes or sleeps.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use larder_base::clock::thread_cpu_ns;
 use larder_base::cpu_yield::yield_cpu;
+use larder_base::crc64::crc64;
 use larder_base::rng::Rng;
 use larder_base::text::counted;
 use larder_base::version;
@@ -15,6 +17,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_command::core::cover::format_ranges;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
+use larder_rdb::item::RESTART_HEADER;
 use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;
 use larder_store::capture::cold_keys::ColdKeys;
@@ -22,11 +25,18 @@ use larder_store::capture::records::RecordBuffer;
 use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 use larder_store::compression::snapshot::DICTIONARY_FIELD;
 use larder_store::flash::ReadError;
+use larder_store::value::rdb::Dialect;
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub(crate) const NODE_FIELD: &str = "larder-node";
 /// The auxiliary field at the end of a file with its slots, as in `0-99 200-299`.
 pub const SLOTS_FIELD: &str = "larder-slots";
+/// The auxiliary field of a restart file with its number of keys. That at its start is an upper bound.
+pub(crate) const KEYS_FIELD: &str = "larder-keys";
+/// The auxiliary field of a restart file with the [fingerprint] of the RDB file beside it, which is older.
+pub(crate) const REPLACED_FIELD: &str = "larder-replaces";
+/// The first sections of a restart file are equal, so that one damaged byte cannot cost the dictionaries, and with them all keys.
+pub(crate) const RESTART_HEAD_SECTIONS: usize = 2;
 /// Pause while a script has reserved a shard, or another snapshot runs.
 const WAIT: Duration = Duration::from_millis(5);
 /// Most time that a paced snapshot makes up for after a delay.
@@ -52,11 +62,13 @@ pub(crate) struct Saved {
 }
 
 /// The reader of a snapshot.
-#[derive(Clone, Copy)]
-pub(crate) enum Recipient {
-    /// The next process of this server. It gets the dictionaries, and the lowest RDB version of Redis that holds the keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Recipient {
+    /// The next process of this server. It gets a *restart file*: the stored bytes with their dictionaries, and the stubs of a closed flash tier.
     Successor,
-    /// A replica or a client, which reads this version. It gets no dictionary, because that has pieces of deleted values.
+    /// Any reader of the RDB file in `dir`. It gets the lowest RDB version of Redis that holds the keys.
+    Anyone,
+    /// A replica or a client, which reads this version.
     Other(RdbVersion),
 }
 
@@ -71,10 +83,11 @@ pub(crate) fn write_snapshot(
     options: SaveOptions<'_>,
 ) -> io::Result<Saved> {
     let rdb_version = match recipient {
-        Recipient::Successor => {
-            hub.persistence.lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms())
+        Recipient::Successor => None,
+        Recipient::Anyone => {
+            Some(hub.persistence.lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms()))
         }
-        Recipient::Other(rdb_version) => rdb_version,
+        Recipient::Other(rdb_version) => Some(rdb_version),
     };
     let _turn = loop {
         (options.progress)(0)?;
@@ -82,8 +95,46 @@ pub(crate) fn write_snapshot(
             break turn;
         }
     };
-    let mut writer = SnapshotWriter::begin(sink, rdb_version, Rng::from_entropy().next_u64())?;
+    let header = rdb_version.map_or(RESTART_HEADER, RdbVersion::header);
+    let mut writer = SnapshotWriter::with_header(sink, header, Rng::from_entropy().next_u64())?;
     let mut records = RecordBuffer::default();
+    let walk = if let Some(version) = rdb_version {
+        write_head(hub, &mut writer, options, &[])?;
+        let dialect = version.dialect();
+        SnapshotWalk::new(
+            &hub.keyspace,
+            if hub.config.load().rdbcompression { dialect.with_lzf() } else { dialect },
+        )
+    } else {
+        let (dictionaries, fields) = hub.keyspace.saved_dictionaries();
+        let mut fields: Vec<_> = fields.into_iter().map(|value| (DICTIONARY_FIELD, value)).collect();
+        fields.extend(restart_fields(hub, options));
+        for _ in 0..RESTART_HEAD_SECTIONS {
+            write_head(hub, &mut writer, options, &fields)?;
+        }
+        SnapshotWalk::for_restart(&hub.keyspace, dictionaries)
+    };
+    hub.persistence.set(Restriction::Saving, true);
+    let slots = write_keys(hub, &mut writer, &mut records, walk, rdb_version, options);
+    hub.persistence.set(Restriction::Saving, false);
+    let slots = slots?;
+    let ranges = format_ranges(&slots);
+    writer.flush_records(&mut records)?;
+    writer.field(SLOTS_FIELD, ranges.as_bytes())?;
+    if rdb_version.is_none() {
+        writer.field(KEYS_FIELD, records.keys.to_string().as_bytes())?;
+    }
+    let bytes = writer.finish(&mut records)?.1;
+    Ok(Saved { keys: records.keys, bytes, slots })
+}
+
+/// Writes the section that the loader reads before it decides on the others.
+fn write_head(
+    hub: &Hub,
+    writer: &mut SnapshotWriter<impl Write>,
+    options: SaveOptions<'_>,
+    fields: &[(&str, Vec<u8>)],
+) -> io::Result<()> {
     writer.field("redis-ver", version::REDIS_VERSION.as_bytes())?;
     writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
     writer.field("ctime", (hub.clock.wall_ms() / 1000).to_string().as_bytes())?;
@@ -91,43 +142,51 @@ pub(crate) fn write_snapshot(
     if let Some((node, _)) = options.node {
         writer.field(NODE_FIELD, node.encode().as_bytes())?;
     }
-    let is_for_successor = matches!(recipient, Recipient::Successor);
-    // This is decided once, because stubs need the fields of the first section.
-    let has_stubs = is_for_successor && hub.keyspace.is_flash_closed();
-    if has_stubs && let Some((name, value)) = hub.keyspace.flash_field() {
+    for (name, value) in fields {
         writer.field(name, value)?;
-    }
-    if is_for_successor {
-        for value in hub.keyspace.dictionary_fields() {
-            writer.field(DICTIONARY_FIELD, &value)?;
-        }
     }
     for library in hub.scripting.functions.current().iter() {
         writer.function(&library.source)?;
     }
-    // The loader reads this section before it decides on the others.
-    writer.end_section(&mut records, 0)?;
-    hub.persistence.set(Restriction::Saving, true);
-    let slots = write_keys(hub, &mut writer, &mut records, rdb_version, has_stubs, options);
-    hub.persistence.set(Restriction::Saving, false);
-    let slots = slots?;
-    let ranges = format_ranges(&slots);
-    writer.flush_records(&mut records)?;
-    writer.field(SLOTS_FIELD, ranges.as_bytes())?;
-    let bytes = writer.finish(&mut records)?.1;
-    Ok(Saved { keys: records.keys, bytes, slots })
+    writer.end_section(&mut RecordBuffer::default(), 0)
 }
 
-/// Returns the slots that were saved. If the snapshot `has_stubs`, the values on the flash tier stay there.
+/// The auxiliary fields that only a restart file has, apart from its dictionaries.
+fn restart_fields(hub: &Hub, options: SaveOptions<'_>) -> Vec<(&'static str, Vec<u8>)> {
+    let config = hub.config.load();
+    let keys: usize = match options.node {
+        Some((_, slots)) => slots.iter().map(|slot| hub.keyspace.slot_len(slot)).sum(),
+        None => (0..config.databases as usize).map(|db| hub.keyspace.entries(db)).sum(),
+    };
+    let replaced = config.snapshot_path().and_then(|path| fingerprint(&path)).unwrap_or_default();
+    let mut fields = vec![(KEYS_FIELD, keys.to_string().into_bytes()), (REPLACED_FIELD, replaced)];
+    fields.extend(hub.keyspace.flash_field().map(|(name, value)| (name, value.to_vec())));
+    fields
+}
+
+/// Tells RDB files apart by their first bytes, which have the time, and their last ones, which are the checksum. Unlike the times
+/// of a file, that survives a copy of its folder. `None` if the file cannot be read.
+pub(crate) fn fingerprint(path: &Path) -> Option<Vec<u8>> {
+    const START_BYTES: u64 = 128;
+    let mut file = larder_base::file::open(path).ok()?;
+    let mut bytes = Vec::new();
+    (&file).take(START_BYTES).read_to_end(&mut bytes).ok()?;
+    file.seek(SeekFrom::End(-(size_of::<u64>() as i64))).ok()?;
+    file.read_to_end(&mut bytes).ok()?;
+    Some(format!("{:016x}", crc64(&bytes)).into_bytes())
+}
+
+/// Returns the slots that were saved. A restart file has no `version`.
 fn write_keys(
     hub: &Hub,
     writer: &mut SnapshotWriter<impl Write>,
     records: &mut RecordBuffer,
-    version: RdbVersion,
-    has_stubs: bool,
+    mut walk: SnapshotWalk<'_>,
+    version: Option<RdbVersion>,
     options: SaveOptions<'_>,
 ) -> io::Result<SlotSet> {
-    let mut walk = SnapshotWalk::new(&hub.keyspace, version.dialect());
+    // Without a dialect, the values on the flash tier stay there.
+    let cold_dialect = (version.is_some() || !hub.keyspace.is_flash_closed()).then(|| walk.dialect());
     let mut slots = SlotSet::default();
     let router = &hub.cluster.router;
     let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
@@ -149,7 +208,9 @@ fn write_keys(
             let reason = "clients flushed or rewrote the keys of a slot while it was saved";
             io::Error::new(io::ErrorKind::Interrupted, reason)
         })?;
-        hub.persistence.check_version(version, &records.field_ttl_keys, &hub.config.load(), now_ms)?;
+        if let Some(version) = version {
+            hub.persistence.check_version(version, &records.field_ttl_keys, &hub.config.load(), now_ms)?;
+        }
         longest_step_ns = longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
         match step {
             WalkStep::Done => {
@@ -164,7 +225,7 @@ fn write_keys(
             WalkStep::InRecord => writer.records(records)?,
             WalkStep::InSlot | WalkStep::AfterSlot => {
                 // The section may end, and the loader then takes its slots for complete.
-                lost_keys += write_cold_keys(writer, records, has_stubs)?;
+                lost_keys += write_cold_keys(writer, records, cold_dialect)?;
                 writer.complete_records(records, walk.finished_slots())?
             }
         }
@@ -180,11 +241,14 @@ fn write_keys(
 fn write_cold_keys(
     writer: &mut SnapshotWriter<impl Write>,
     records: &mut RecordBuffer,
-    has_stubs: bool,
+    dialect: Option<Dialect>,
 ) -> io::Result<u64> {
     let mut keys = ColdKeys::take(records);
     let mut lost_keys = 0;
-    while let Some(pushed) = if has_stubs { keys.push_stub(records) } else { keys.push_value(records) } {
+    while let Some(pushed) = match dialect {
+        Some(dialect) => keys.push_value(dialect, records),
+        None => keys.push_stub(records),
+    } {
         match pushed {
             Ok(()) => writer.records(records)?,
             // The values still exist, so a snapshot without them must not replace the last one.

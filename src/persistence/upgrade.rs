@@ -123,7 +123,7 @@ impl Program {
         if hub.cluster.is_enabled() {
             self.check_format_level(hub)?;
         }
-        let needed = hub.keyspace.plain_bytes();
+        let needed = hub.keyspace.used_bytes();
         let has_dir = !hub.config.load().dir.is_empty();
         let free = container::free_memory_bytes().unwrap_or(u64::MAX);
         if hub.cluster.is_enabled()

@@ -9,6 +9,8 @@ use larder_store::value::rdb::{MalformedValue, RdbReader, opcode};
 
 /// Length of the magic word and the version at the start of a file.
 pub const HEADER_BYTES: usize = 9;
+/// The header of a restart file. Redis and Valkey refuse it before they load any key.
+pub const RESTART_HEADER: &[u8; HEADER_BYTES] = b"LARDER001";
 /// First version with a checksum at the end of the file.
 const CHECKSUM_VERSION: u32 = 5;
 
@@ -25,7 +27,7 @@ pub enum Vendor {
     /// Also Valkey before 9.
     Redis,
     Valkey,
-    /// A section of a file for either of them. It is readable without the header.
+    /// A restart file, or a section of a file for either of them. It is readable without the header.
     Larder,
 }
 
@@ -38,6 +40,9 @@ impl Format {
     /// # Errors
     /// The bytes are not the header of an RDB file.
     pub fn parse(header: &[u8]) -> Result<Self, FormatError> {
+        if header == RESTART_HEADER {
+            return Ok(Self::OWN);
+        }
         let redis = header.strip_prefix(b"REDIS");
         let valkey = header.strip_prefix(b"VALKEY");
         let version = redis.or(valkey).and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
@@ -135,6 +140,7 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
             }
             opcode::IDLE => meta.idle_seconds = reader.number()?,
             opcode::FREQUENCY => meta.counter = Some(reader.byte()?),
+            opcode::RAW if format.vendor == Vendor::Larder => meta.raw = true,
             opcode::SELECT_DB => return Ok(Item::SelectDb(reader.number()?)),
             opcode::FUNCTION => return Ok(Item::Function(reader.string()?)),
             opcode::AUX => match reader.string()? {

@@ -11,6 +11,7 @@
 //! version        the RDB versions that Larder writes
 //! writer         writes a file in sections with checksums
 //! section        finds and verifies these sections
+//! restart        the compressed values of Larder's restart file
 //! value_dump     payload of DUMP and RESTORE
 //! function_dump  payload of FUNCTION DUMP and FUNCTION RESTORE
 //! expansion      the decompressed size of these payloads
@@ -21,6 +22,7 @@ pub mod expansion;
 pub mod function_dump;
 pub mod item;
 pub mod reader;
+pub mod restart;
 pub mod section;
 mod skip;
 pub mod skipped;

@@ -18,6 +18,7 @@ pub(super) fn is_known(kind: u8, vendor: Vendor) -> bool {
         kind::STRING..=kind::ZSET_2 | kind::MODULE | kind::HASH_ZIPMAP..=kind::STREAM_LISTPACKS_3 => true,
         kind::VALKEY_HASH => vendor != Vendor::Redis,
         kind::HASH_METADATA..=kind::ARRAY => vendor != Vendor::Valkey,
+        kind::COMPRESSED => vendor == Vendor::Larder,
         _ => false,
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use crate::item::HEADER_BYTES;
 use crate::section::{FILE_FIELD, Trailer};
 use crate::version::RdbVersion;
 use larder_base::crc64::continue_crc64;
@@ -30,9 +31,14 @@ impl<W: Write> SnapshotWriter<W> {
     /// # Errors
     /// Those of the sink, as for all methods.
     pub fn begin(sink: W, version: RdbVersion, file_id: u64) -> io::Result<Self> {
+        Self::with_header(sink, version.header(), file_id)
+    }
+
+    /// As [`Self::begin`], with any header.
+    pub fn with_header(sink: W, header: &[u8; HEADER_BYTES], file_id: u64) -> io::Result<Self> {
         let mut writer =
             Self { sink, trailer: Trailer { file_id, ..Trailer::default() }, checksum: 0, written_bytes: 0 };
-        writer.write(version.header())?;
+        writer.write(header)?;
         writer.field(FILE_FIELD, format!("{file_id:016x}").as_bytes())?;
         Ok(writer)
     }

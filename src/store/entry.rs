@@ -11,7 +11,7 @@
 //! 7–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
-//! Kind 0 is a compressed string. It is never raw, and sets that bit only because a first byte of 0 marks a free cell.
+//! Kind 0 is a compressed string or hash. It is never raw, and sets that bit only because a first byte of 0 marks a free cell.
 //! The [stub](crate::flash::stub) of a string on the disk has that kind, too.
 //!
 //! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at them.
@@ -61,7 +61,7 @@ pub enum EntryKind {
     Object = 2,
     /// A packed collection, followed by the number of its encoding.
     Packed = 3,
-    /// A [compressed string](crate::compression::values), or the [stub](crate::flash::stub) of a string on the disk.
+    /// A [compressed value](crate::compression::values), or the [stub](crate::flash::stub) of a string on the disk.
     Compressed = RAW,
 }
 
@@ -127,7 +127,8 @@ fn attributes_bytes(attributes: Attributes<'_>) -> usize {
 pub struct Metadata<'a> {
     /// The end of the TTL, in Unix ms.
     pub expires_at_ms: Option<u64>,
-    /// The string was edited in place, so its encoding is `raw`.
+    /// The value was edited, and stays plain: a string until it is replaced, and a hash until a sweep clears the flag. The encoding of such a
+    /// string is `raw`.
     pub raw: bool,
     /// Only a string has attributes.
     pub attributes: Attributes<'a>,
@@ -369,13 +370,18 @@ fn read_number<const BYTES: usize>(stored: &[u8]) -> u64 {
     u64::from_le_bytes(number)
 }
 
-/// Marks the string as edited in place.
+/// Sets [`Metadata::raw`].
 pub(crate) fn set_raw(cell: &mut [u8]) {
-    debug_assert_ne!(kind(cell), EntryKind::Compressed, "a string is expanded before its edit");
+    debug_assert_ne!(kind(cell), EntryKind::Compressed, "a value is expanded before its edit");
     cell[0] |= RAW;
 }
 
-/// Whether the string was edited in place.
+/// Clears that flag in an entry that is not compressed.
+pub(crate) fn clear_raw(cell: &mut [u8]) {
+    cell[0] &= !RAW;
+}
+
+/// See [`Metadata::raw`].
 pub fn is_raw(cell: &[u8]) -> bool {
     cell[0] & RAW != 0 && cell[0] & KIND_MASK != 0
 }

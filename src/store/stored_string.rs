@@ -56,10 +56,13 @@ impl<'a> StoredString<'a> {
     ) -> Option<Self> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
-            EntryKind::Compressed => Some(match as_stub(entry::payload(cell)) {
-                Some(payload) => Self::Cold(Cold { payload, stubs }),
-                None => Self::Compressed(compressed_values.get(entry::payload(cell), objects)),
-            }),
+            EntryKind::Compressed => match as_stub(entry::payload(cell)) {
+                Some(payload) => Some(Self::Cold(Cold { payload, stubs })),
+                None => {
+                    let value = compressed_values.get(entry::payload(cell), objects);
+                    (!value.is_hash).then_some(Self::Compressed(value))
+                }
+            },
             EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
                 Value::Str(bytes) => Some(Self::Shared(bytes)),
                 _ => None,

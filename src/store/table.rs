@@ -8,7 +8,7 @@ use std::iter::successors;
 use smallvec::SmallVec;
 
 use crate::attributes::{Attributes, Freshness};
-use crate::compression::values::{self, CompressedValues, Share};
+use crate::compression::values::{self, CompressedValue, CompressedValues, Head, Share};
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::stale;
@@ -19,6 +19,7 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
 use crate::memory::object::{Object, ObjectTable};
 use crate::stored_string::StoredString;
+use crate::value::hash::Hash;
 use crate::value::{Value, ValueRef, ValueType};
 use larder_base::rng::Rng;
 
@@ -50,6 +51,13 @@ pub(crate) struct Belongings {
     pub(crate) object: Option<u32>,
     pub(crate) compressed: Option<Share>,
     pub(crate) stub: Option<StubShare>,
+}
+
+/// Holds an expanded value while it is read.
+#[derive(Debug, Default)]
+pub struct ValueBuffer {
+    string: Vec<u8>,
+    hash: Option<Hash>,
 }
 
 impl EntryTable {
@@ -116,6 +124,7 @@ impl EntryTable {
     pub(crate) fn value_type(&self, handle: Handle) -> ValueType {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
+            EntryKind::Compressed if Head::decode(entry::payload(cell)).0.is_hash => ValueType::Hash,
             EntryKind::Inline | EntryKind::Compressed => ValueType::String,
             EntryKind::Packed => entry::packed(cell).0.value_type(),
             EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.value_type(),
@@ -138,7 +147,23 @@ impl EntryTable {
         as_stub(entry::payload(cell)).map(|payload| Cold { payload, stubs: &self.stubs })
     }
 
-    /// An entry's value; `None` if it is a string.
+    /// An entry's value if it is compressed, and in memory.
+    #[inline]
+    pub(crate) fn compressed(&self, handle: Handle) -> Option<CompressedValue<'_>> {
+        let cell = self.arena.cell(handle);
+        if entry::kind(cell) != EntryKind::Compressed || as_stub(entry::payload(cell)).is_some() {
+            return None;
+        }
+        Some(self.compressed_values.get(entry::payload(cell), &self.objects))
+    }
+
+    /// An entry's value if it is a compressed hash.
+    #[inline]
+    pub(crate) fn compressed_hash(&self, handle: Handle) -> Option<CompressedValue<'_>> {
+        self.compressed(handle).filter(|value| value.is_hash)
+    }
+
+    /// An entry's value; `None` if it is a string or compressed.
     #[inline]
     pub(crate) fn collection(&self, handle: Handle) -> Option<ValueRef<'_>> {
         let cell = self.arena.cell(handle);
@@ -155,11 +180,20 @@ impl EntryTable {
         }
     }
 
-    /// An entry's value of any type. A compressed string is expanded into `buffer`; `None` if it is damaged.
+    /// An entry's value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged.
     #[inline]
-    pub(crate) fn plain_value<'a>(&'a self, handle: Handle, buffer: &'a mut Vec<u8>) -> Option<ValueRef<'a>> {
-        match self.string(handle) {
-            Some(string) => string.plain_in(buffer).map(ValueRef::Str),
+    pub(crate) fn plain_value<'a>(
+        &'a self,
+        handle: Handle,
+        buffer: &'a mut ValueBuffer,
+    ) -> Option<ValueRef<'a>> {
+        if let Some(string) = self.string(handle) {
+            return string.plain_in(&mut buffer.string).map(ValueRef::Str);
+        }
+        match self.compressed_hash(handle) {
+            Some(compressed) => {
+                Some(ValueRef::Hash(Hash::as_ref(buffer.hash.insert(compressed.expand_hash()?))))
+            }
             None => self.collection(handle),
         }
     }
@@ -267,17 +301,18 @@ impl EntryTable {
     /// Bytes of the object of an entry that is compressed or has one.
     #[inline(never)]
     fn heap_bytes(&self, cell: &[u8]) -> usize {
-        let number = match entry::kind(cell) {
-            EntryKind::Compressed => values::object_number(entry::payload(cell)),
-            _ => Some(entry::object_number(cell)),
-        };
-        number.and_then(|number| self.objects.get(number)).map_or(0, Object::heap_bytes)
+        any_object_number(cell).and_then(|number| self.objects.get(number)).map_or(0, Object::heap_bytes)
     }
 
-    /// The bytes that an entry's string would take in addition if it were plain.
+    /// The bytes that an entry's value would take in addition if it were plain.
     #[inline]
     pub(crate) fn saved_bytes(&self, handle: Handle) -> usize {
-        self.string(handle).map_or(0, |string| string.len().saturating_sub(string.stored_bytes()))
+        match self.compressed_hash(handle) {
+            Some(hash) => hash.plain_bytes().saturating_sub(hash.content().len()),
+            None => {
+                self.string(handle).map_or(0, |string| string.len().saturating_sub(string.stored_bytes()))
+            }
+        }
     }
 
     #[inline]
@@ -364,9 +399,21 @@ pub(crate) fn access_clock(now_ms: u64) -> u16 {
 fn key_in<'a>(arena: &'a Arena, objects: &'a ObjectTable, handle: Handle) -> &'a [u8] {
     let cell = arena.cell(handle);
     let key = entry::key(cell);
-    if !key.is_empty() || entry::kind(cell) != EntryKind::Object {
-        return key;
+    if key.is_empty() { key_in_object(cell, objects) } else { key }
+}
+
+/// An object has the key only if that is too long for the entry. Otherwise the key is really empty.
+#[inline(never)]
+fn key_in_object<'a>(cell: &[u8], objects: &'a ObjectTable) -> &'a [u8] {
+    any_object_number(cell).and_then(|number| objects.existing(number).key.as_deref()).unwrap_or(&[])
+}
+
+/// The number of an entry's object, whether its value is plain or compressed.
+#[inline]
+fn any_object_number(cell: &[u8]) -> Option<u32> {
+    match entry::kind(cell) {
+        EntryKind::Inline | EntryKind::Packed => None,
+        EntryKind::Compressed => values::object_number(entry::payload(cell)),
+        EntryKind::Object => Some(entry::object_number(cell)),
     }
-    // An object has the key only if that is too long for the entry. Otherwise the key is really empty.
-    objects.existing(entry::object_number(cell)).key.as_deref().unwrap_or(&[])
 }

@@ -253,7 +253,7 @@ fn with_drain_after_some_nodes_drain_and_all_nodes_restart() {
 fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
     for is_from_shutdown in [true, false] {
         let mut cluster = filled("0", SHORT_TIMEOUT);
-        let path = cluster.dir(2).join("dump.rdb");
+        let path = cluster.dir(2).join("dump.rdb.restart");
         if is_from_shutdown {
             stop(&mut cluster, 2);
         } else {
@@ -316,7 +316,7 @@ fn the_snapshot_is_complete_while_the_node_lingers() {
     let mut idle = cluster.connect(2);
     idle.check("PING", "PONG");
     cluster.signal(2, "TERM");
-    cluster.wait("the snapshot is saved", || cluster.dir(2).join("dump.rdb").exists());
+    cluster.wait("the snapshot is saved", || cluster.dir(2).join("dump.rdb.restart").exists());
     idle.check("PING", "PONG");
     cluster.kill(2);
     cluster.run(2, 3);

@@ -1,18 +1,23 @@
-//! Snapshots, exports and DUMP payloads of compressed values are plain, and fit into a server again. Its own snapshots have
-//! its dictionary.
+//! Snapshots, exports and DUMP payloads of compressed values are plain, and fit into a server again. Its restart file has
+//! the stored bytes, with their dictionary.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::data::{larder, start_loaded, wait_for_info};
 use crate::snapshots::directory;
 use crate::support::compression::NEVER;
-use crate::support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed};
+use crate::support::documents::{
+    FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, noise, wait_until_compressed,
+};
 use crate::support::frame::Frame;
-use crate::support::server::{Server, steady};
+use crate::support::server::{Server, has_redis, steady};
+use crate::support::tool;
 use larder::base::rng::Rng;
+use larder::base::text::counted;
 use larder::persistence::save::SLOTS_FIELD;
 use larder::store::compression::snapshot::DICTIONARY_FIELD;
 
@@ -99,19 +104,157 @@ fn replicated_snapshot(server: &Server) -> Vec<u8> {
     snapshot
 }
 
+/// Stops a server, and returns its restart file.
+fn stop(mut server: Server, dir: &str) -> Vec<u8> {
+    assert!(server.terminate().success(), "{}", server.output());
+    fs::read(format!("{dir}/dump.rdb.restart")).expect("a restart file")
+}
+
 #[test]
 fn only_the_next_process_gets_the_dictionary_and_only_until_a_flush() {
     let (_dir, dir) = directory();
-    let server = start_loaded(&["--dir", &dir, "--save", "", "--compression", "yes"]);
+    let flags = ["--dir", &dir, "--compression", "yes"];
+    let server = start_loaded(&flags);
     let mut client = server.connect();
     Kind::Order.write(&mut client, 0..FEW);
     wait_until_compressed(&mut client, FEW);
-    let is_saved = || has_field(&fs::read(format!("{dir}/dump.rdb")).expect("a file"), DICTIONARY_FIELD);
     client.check("SAVE", "OK");
-    assert!(is_saved());
+    assert!(!has_field(&fs::read(format!("{dir}/dump.rdb")).expect("a file"), DICTIONARY_FIELD));
     assert!(!has_field(&replicated_snapshot(&server), DICTIONARY_FIELD));
-    client.check_all("FLUSHALL => OK\nSAVE => OK");
-    assert!(!is_saved());
+    assert!(has_field(&stop(server, &dir), DICTIONARY_FIELD));
+    let server = start_loaded(&flags);
+    server.connect().check("FLUSHALL SYNC", "OK");
+    assert!(!has_field(&stop(server, &dir), DICTIONARY_FIELD));
+}
+
+#[test]
+fn the_dictionary_has_no_short_secret_of_one_key() {
+    const KEYS: usize = 20_000;
+    let secret = |number: usize| {
+        format!("{number},\"reset_code\":\"{}\"", 100_000 + Rng::seeded(number as u64).below(900_000))
+    };
+    let (_dir, dir) = directory();
+    let mut server = start_loaded(&["--dir", &dir, "--compression", "yes"]);
+    let mut client = server.connect();
+    for number in 0..KEYS {
+        let value = format!(
+            "{{\"user_id\":{},\"purpose\":\"password_reset\",\"channel\":\"email\",\"attempts\":0}}",
+            secret(number)
+        );
+        client.cmd(&["SET", &Kind::Order.key(number), &value]);
+    }
+    wait_until_compressed(&mut client, KEYS);
+    Kind::Order.call_each(&mut client, 0..KEYS, "DEL", &[]);
+    assert!(server.terminate().success());
+    let path = fs::read_dir(&dir).expect("a folder").flatten().next().expect("a file").path();
+    let text = String::from_utf8_lossy(&fs::read(path).expect("a file")).into_owned();
+    assert!(text.contains("password_reset"));
+    assert_eq!((0..KEYS).filter(|number| text.contains(&secret(*number))).count(), 0);
+}
+
+#[test]
+fn a_restart_copies_stored_bytes_and_flags_and_drops_no_key_without_eviction() {
+    const KEYS: usize = 15_000;
+    let (_dir, dir) = directory();
+    let flags = [SMALL_SERVER, &["--dir", &dir, "--maxmemory-policy", "noeviction"]].concat();
+    let server = start_loaded(&flags);
+    let mut client = server.connect();
+    client.check("SETBIT bitmap 800000 1", "0");
+    Kind::Order.write_hashes(&mut client, 0..KEYS);
+    Kind::Page.write(&mut client, 0..KEYS);
+    let refused =
+        (0..).find(|number| client.cmd(&["SET", &number.to_string(), &noise(*number, 700)]).is_error());
+    let keys = (1 + 2 * KEYS + refused.expect("a limit")).to_string();
+    assert!(stop(server, &dir).len() < SMALL_LIMIT_BYTES * 6 / 5);
+
+    let imported = start_loaded(&NEVER);
+    let output = larder(imported.address(), &["import", &format!("{dir}/dump.rdb.restart")]);
+    assert!(output.status.success(), "{}", output.all());
+    let smaller = start_loaded(&[&flags[..], &["--maxmemory", "4mb"]].concat());
+    for server in [start_loaded(&flags), smaller, imported] {
+        let mut client = server.connect();
+        client.check("DBSIZE", &keys);
+        assert_eq!(
+            Kind::Order.verify_hashes(&mut client, 0..KEYS) + Kind::Page.verify(&mut client, 0..KEYS),
+            2 * KEYS
+        );
+        assert!(client.line("MEMORY USAGE bitmap").integer() > 100_000);
+    }
+}
+
+#[test]
+fn a_damaged_restart_file_costs_its_damaged_part_and_redis_refuses_the_file() {
+    let (_dir, dir) = directory();
+    let flags = [SMALL_SERVER, &["--dir", &dir]].concat();
+    let server = start_loaded(&flags);
+    Kind::Order.write(&mut server.connect(), 0..8 * FEW);
+    let intact = stop(server, &dir);
+    if has_redis() {
+        let checked = tool::run(Command::new("redis-check-rdb").arg(format!("{dir}/dump.rdb.restart")), b"");
+        assert!(checked.all().contains("Wrong signature"), "{}", checked.all());
+    }
+    // The header, the dictionary, and some keys.
+    for (at, lost_range) in [(1, 0..1), (5000, 0..1), (intact.len() / 2, 1..4 * FEW)] {
+        let mut damaged = intact.clone();
+        damaged[at] ^= 1;
+        fs::write(format!("{dir}/dump.rdb.restart"), damaged).expect("a file");
+        let server = start_loaded(&flags);
+        let lost = 8 * FEW - Kind::Order.verify(&mut server.connect(), 0..8 * FEW);
+        assert!(lost_range.contains(&lost), "byte {at} costs {lost} keys");
+        assert!(
+            server.output().contains(&format!("which had {}", counted(lost as u64, "key"))),
+            "{}",
+            server.output()
+        );
+    }
+}
+
+#[test]
+fn a_start_loads_the_later_of_the_two_files() {
+    let (_dir, dir) = directory();
+    let start = |expected: &str| {
+        let server = start_loaded(&["--dir", &dir]);
+        assert_eq!(server.connect().line("GET k").text(), expected, "{}", server.output());
+        server
+    };
+    let server = start_loaded(&["--dir", &dir]);
+    server.connect().check_all("SET k backup => OK\nSAVE => OK\nSET k stop => OK");
+    let backup = fs::read(format!("{dir}/dump.rdb")).expect("a file");
+    stop(server, &dir);
+    // This server is killed.
+    start("stop").connect().check_all("SET k save => OK\nSAVE => OK");
+    stop(start("save"), &dir);
+    fs::write(format!("{dir}/dump.rdb"), backup).expect("a file");
+    start("backup");
+}
+
+#[test]
+fn rdbcompression_shrinks_each_type_and_redis_reads_the_result() {
+    const READS: [&str; 5] =
+        ["GET short", "GET long", "HGET hash 7", "LRANGE list 0 -1", "XRANGE stream - +"];
+    let (_dir, dir) = directory();
+    let server = start_loaded(&["--dir", &dir]);
+    let mut client = server.connect();
+    for number in 0..200 {
+        let value = Kind::Page.value(number).repeat(4);
+        client.cmd(&["SET", "short", &value]);
+        client.cmd(&["APPEND", "long", &value]);
+        client.cmd(&["HSET", "hash", &number.to_string(), &value]);
+        client.cmd(&["RPUSH", "list", &value]);
+        client.cmd(&["XADD", "stream", "*", "page", &value]);
+    }
+    let [plain_bytes, bytes] = ["no", "yes"].map(|setting| {
+        client.check_all(&format!("CONFIG SET rdbcompression {setting} => OK\nSAVE => OK"));
+        fs::metadata(format!("{dir}/dump.rdb")).expect("a file").len()
+    });
+    assert!(bytes < plain_bytes / 4, "{bytes} and {plain_bytes} bytes");
+    for reader in
+        [Some(start_loaded(&["--dir", &dir])), Server::start_redis(&["--dir", &dir])].into_iter().flatten()
+    {
+        let mut other = reader.connect();
+        wait_for_info(&mut other, "loading", "0");
+        assert!(READS.iter().all(|line| other.line(line) == client.line(line)));
+    }
 }
 
 #[test]

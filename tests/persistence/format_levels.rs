@@ -80,7 +80,7 @@ fn a_file_of_an_unknown_level_ends_the_start_and_stays_untouched() {
         files.sort();
         files
     };
-    for (refused, hidden) in [("dump.rdb", "cluster.state"), ("cluster.state", "dump.rdb")] {
+    for (refused, hidden) in [("dump.rdb.restart", "cluster.state"), ("cluster.state", "dump.rdb.restart")] {
         fs::rename(dir.join("data").join(hidden), dir.join(hidden)).expect("the file");
         let before = files();
         cluster.run_with_flags(0, 1, &["--debug-format-level", "1"]);

@@ -29,7 +29,7 @@ fn assert_all_keys(cluster: &Cluster) {
 /// Adds a node without a process, whose directory is a copy of that of `original`.
 fn copy_of(cluster: &mut Cluster, original: usize) -> usize {
     let copy = cluster.add_address();
-    for name in ["cluster.state", "cluster.id", "dump.rdb"] {
+    for name in ["cluster.state", "cluster.id", "dump.rdb.restart"] {
         let path = cluster.dir(original).join(name);
         if path.exists() {
             fs::copy(path, cluster.dir(copy).join(name)).expect("a copy");

@@ -99,7 +99,7 @@ fn a_snapshot_with_keys_that_the_cluster_did_not_take_can_be_imported() {
     cluster.wait_ok();
     let warning = format!("the cluster did not take {lost} keys");
     cluster.wait("the log names the keys", || cluster.output().contains(&warning));
-    let file = cluster.dir(2).join("dump.rdb.original").display().to_string();
+    let file = cluster.dir(2).join("dump.rdb.restart.original").display().to_string();
     let import = larder(cluster.address(0), &["import", &file]);
     assert!(import.status.success(), "{}", import.all());
     assert_equal(&cluster_contents(&cluster), &expected);

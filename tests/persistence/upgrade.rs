@@ -87,7 +87,7 @@ fn the_running_program_restarts_if_the_new_one_cannot_start() {
     wait_for_info(&mut client, "loading", "0");
     client.check("STRLEN key", "5");
     assert_eq!(info(&mut client, "process_id"), server.pid().to_string());
-    assert!(fs::exists(format!("{dir}/dump.rdb")).is_ok_and(|exists| exists));
+    assert!(fs::exists(format!("{dir}/dump.rdb.restart")).is_ok_and(|exists| exists));
 }
 
 /// The server runs in a mount namespace of its own, in which `/proc/meminfo` shows 100 KB of free memory.
@@ -111,7 +111,7 @@ fn an_upgrade_without_free_memory_needs_the_disk() {
     assert!(refused.contains("free some memory, or restart the server with --dir"), "{refused}");
     let done = upgrade(&["--dir", &dir]);
     assert!(done.contains("so it goes through the disk") && done.contains("with 10,000 keys"), "{done}");
-    assert!(fs::exists(format!("{dir}/dump.rdb")).is_ok_and(|exists| exists));
+    assert!(fs::exists(format!("{dir}/dump.rdb.restart")).is_ok_and(|exists| exists));
 }
 
 /// The snapshot has no room in memory, and exceeds the limit of the file size.
@@ -139,7 +139,7 @@ fn a_node_keeps_its_keys_over_an_upgrade() {
     assert!(output.status.success(), "{}", output.all());
     cluster.wait_ok();
     assert_equal(&cluster_contents(&cluster), &expected);
-    assert!(!cluster.dir(1).join("dump.rdb").exists());
+    assert!(!cluster.dir(1).join("dump.rdb.restart").exists());
 }
 
 /// A server that became a replica again would replace its keys by those of its former primary.

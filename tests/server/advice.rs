@@ -209,6 +209,28 @@ fn advise_says_what_compression_would_gain_while_it_is_off() {
 }
 
 #[test]
+fn advise_says_which_memory_does_not_shrink_and_warns_of_mixed_users() {
+    let server = Server::start(&["--maxmemory", "16mb", "--prefix-rule", "session: COMPRESS no"]);
+    let mut client = server.connect();
+    let mut value = [0; 1000];
+    for number in 0..3000 {
+        rand::fill(&mut value[..]);
+        client.cmd(&[b"SET", format!("zipped:{number}").as_bytes(), &value]);
+        client.cmd(&[b"SET", format!("session:{number}").as_bytes(), &value]);
+        client.cmd(&[&b"RPUSH"[..], b"queue", &value, &value]);
+    }
+    client.check("ACL SETUSER shop on nopass ~shop:* +@all", "OK");
+    wait_until("an estimate", || advise(&server, &[]).contains("does not shrink"));
+    let text = advise(&server, &[]);
+    for (reason, percent) in [("large collections", 50), ("client has compressed", 25), ("exempts", 25)] {
+        let line = text.lines().find(|line| line.contains(reason)).unwrap_or_else(|| panic!("{text}"));
+        let shown: u32 = line.split(' ').nth(1).and_then(|word| word.parse().ok()).expect("a number");
+        assert!(shown.abs_diff(percent) <= 8, "{text}");
+    }
+    assert!(text.contains("does not separate users"), "{text}");
+}
+
+#[test]
 fn advise_suggests_rules_that_the_server_accepts() {
     let server = Server::start(&[]);
     let mut client = server.connect();

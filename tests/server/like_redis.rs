@@ -202,7 +202,7 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     write(dir.path(), "conf.d/1.conf", "requirepass first\nuser ann on >a\n");
     write(dir.path(), "conf.d/.2.conf", "requirepass \"the second\"\r\nuser bob on >b\n");
     let text = format!(
-        "# Redis\nbind 0.0.0.0\nrdbcompression yes\nhz 10\ndir {folder}\nlogfile redis.log\npidfile /run/redis.pid\n\
+        "# Redis\nbind 0.0.0.0\nactiverehashing yes\nhz 10\ndir {folder}\nlogfile redis.log\npidfile /run/redis.pid\n\
          include conf.d/[!2].conf\ninclude conf.d/.*.conf\ninclude missing/*.conf\n"
     );
     let path = write(dir.path(), "redis.conf", &text);
@@ -218,7 +218,7 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     let beginnings = ["maxmemory-policy is not set", ":7: pidfile is ignored", "Larder needs none of these"];
     assert_eq!(notes.lines().count(), beginnings.len(), "{notes}");
     assert!(notes.lines().zip(beginnings).all(|(line, start)| line.starts_with(start)), "{notes}");
-    assert!(notes.ends_with("rdbcompression, hz\n"), "{notes}");
+    assert!(notes.ends_with("activerehashing, hz\n"), "{notes}");
 
     write(dir.path(), "conf.d/3.conf", "include redis.conf\n");
     assert!(served(&[&path], &[]).is_err_and(|why| why.contains("include itself")));

@@ -67,6 +67,53 @@ impl Kind {
         }
     }
 
+    /// Sends the command `[name, key, arguments…]` for each number, and returns the replies. `VALUE` stands for the document.
+    pub fn call_each(
+        self,
+        client: &mut Client,
+        numbers: Range<usize>,
+        name: &str,
+        arguments: &[&str],
+    ) -> Vec<Frame> {
+        let mut replies = Vec::new();
+        for batch in batches(numbers) {
+            let mut requests = Vec::new();
+            for number in batch.clone() {
+                let mut words = vec![name.to_owned(), self.key(number)];
+                words.extend(
+                    arguments
+                        .iter()
+                        .map(|word| if *word == "VALUE" { self.value(number) } else { (*word).to_owned() }),
+                );
+                requests.extend(encode(&words));
+            }
+            client.send_raw(&requests);
+            replies.extend(batch.map(|_| client.reply()));
+        }
+        replies
+    }
+
+    /// Stores each document as a field of a hash, as ASP.NET Core does. No write may fail.
+    #[track_caller]
+    pub fn write_hashes(self, client: &mut Client, numbers: Range<usize>) {
+        let replies =
+            self.call_each(client, numbers, "HSET", &["absexp", "-1", "sldexp", "-1", "data", "VALUE"]);
+        assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+    }
+
+    /// As [`Self::verify`], for such hashes.
+    #[track_caller]
+    pub fn verify_hashes(self, client: &mut Client, numbers: Range<usize>) -> usize {
+        let mut found = 0;
+        for (number, value) in numbers.clone().zip(self.call_each(client, numbers, "HGET", &["data"])) {
+            if value != Frame::Null {
+                assert_eq!(value.text(), self.value(number), "{}", self.key(number));
+                found += 1;
+            }
+        }
+        found
+    }
+
     /// Stores documents from number 0 on, until the server has evicted a key. Returns their number.
     #[track_caller]
     pub fn fill(self, client: &mut Client) -> usize {

@@ -28,7 +28,9 @@ use larder_persistence::redis::follow::network::NetworkTarget;
 use larder_persistence::redis::follow::source::ITEM_MAX_BYTES;
 use larder_persistence::redis::follow::stages::{FollowOptions, follow};
 use larder_rdb::reader::BatchReader;
+use larder_rdb::restart::expand_batch;
 use larder_rdb::skipped::SkippedKeys;
+use larder_store::compression::snapshot::Dictionaries;
 
 const POLL: Duration = Duration::from_millis(100);
 /// Connections in a row that may fail, about one each second.
@@ -80,12 +82,13 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
     }
     require_larder(server)?;
     let mut reader = open()?;
+    let mut dictionaries = Dictionaries::default();
     let clock = Clock::system();
     let mut copier = Copier::new(NetworkTarget::open(server, false)?, None, true);
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
     while let Some(batch) = reader.next_batch().with_context(unreadable)? {
-        keys += copier.copy_batch(&batch)?;
+        keys += copier.copy_batch(&expand_batch(batch, &mut dictionaries).with_context(unreadable)?)?;
         if timer.has_elapsed(clock.wall_ms()) {
             report(&format!("{} %: {}", reader.position() * 100 / total_bytes, counted(keys, "key")));
         }

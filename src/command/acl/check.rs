@@ -261,6 +261,13 @@ pub(crate) fn sees_stored_sizes(hub: &Hub, session: &Session) -> bool {
     acting_user(hub, session).is_none_or(|user| user.reads_all_keys())
 }
 
+/// Returns a function that gives a sum of stored sizes as the client may see it. For one that [may not see them](sees_stored_sizes),
+/// that is in whole megabytes, because the exact change would show the size of its last write.
+pub(crate) fn shown_bytes(hub: &Hub, session: &Session) -> impl Fn(u64) -> u64 + Copy + use<> {
+    let step = if sees_stored_sizes(hub, session) { 1 } else { 1 << 20 };
+    move |bytes| bytes.next_multiple_of(step)
+}
+
 /// Returns a function that tells whether the session's client may read a key, and so may learn its name.
 pub(crate) fn key_reader(hub: &Hub, session: &Session) -> impl Fn(&[u8]) -> bool + use<> {
     let user = acting_user(hub, session);

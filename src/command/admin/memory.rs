@@ -6,7 +6,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use crate::acl::check::sees_stored_sizes;
+use crate::acl::check::{sees_stored_sizes, shown_bytes};
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::options::Options;
@@ -132,15 +132,16 @@ impl MemoryTotals {
     fn of(cx: &mut Cx<'_>) -> Self {
         let hub = cx.hub;
         let clients = hub.clients.list();
+        let shown = shown_bytes(hub, cx.session);
         let mut sums = Self {
-            used: hub.keyspace.counted_bytes(),
-            peak: hub.keyspace.peak_bytes(),
+            used: shown(hub.keyspace.counted_bytes()),
+            peak: shown(hub.keyspace.peak_bytes()),
             resident: OS.resident_bytes(),
-            allocator: allocator::bytes(),
+            allocator: allocator::bytes().map(shown),
             buffers: clients.iter().map(|client| buffer_bytes(client)).sum(),
             backlog: 0,
             keys: 0,
-            reusable: hub.keyspace.reusable_bytes(),
+            reusable: shown(hub.keyspace.reusable_bytes()),
             databases: Vec::new(),
         };
         cx.data.for_each_shard(|_, shard| {
@@ -292,6 +293,9 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn malloc_stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    if !sees_stored_sizes(cx.hub, cx.session) {
+        return Err(Error::Fixed("NOPERM MEMORY MALLOC-STATS needs a user who may read all keys"));
+    }
     cx.reply.verbatim("txt", allocator::report().as_bytes());
     Ok(())
 }

@@ -11,10 +11,10 @@ use crate::data::growth;
 use larder_config::Config;
 use larder_hub::pubsub::keyspace_events::{self, EventClass, KeyspaceEvent};
 use larder_resp::error::Error;
-use larder_store::db::ExpiryUpdate;
 use larder_store::db::collections::{EditError, EditOutcome, KeyOutcome};
+use larder_store::db::{ExpiryUpdate, PlainHash};
 use larder_store::key::Key;
-use larder_store::value::{Thresholds, Typed, Value};
+use larder_store::value::{Thresholds, Typed, Value, ValueType};
 
 /// The key of most commands: the first argument. Each command adds its flags.
 pub(super) const KEY: KeySpec = KeySpec::at(1);
@@ -126,6 +126,20 @@ impl Data<'_> {
     pub(crate) fn get_value<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
         let Some(found) = self.get(key) else { return Ok(None) };
         self.read_db(key).collection(found).and_then(T::of_ref).map(Some).ok_or(Error::WrongType)
+    }
+
+    /// As [`Self::get_value`], for a hash, which may be compressed. A damaged one counts as missing.
+    ///
+    /// # Errors
+    /// `WRONGTYPE` if the value has another type.
+    #[inline]
+    pub(crate) fn get_hash(&mut self, key: &Key<'_>) -> Result<Option<PlainHash<'_>>, Error> {
+        let Some(found) = self.get(key) else { return Ok(None) };
+        let db = self.read_db(key);
+        match db.hash(found) {
+            None if db.value_type(found) != ValueType::Hash => Err(Error::WrongType),
+            hash => Ok(hash),
+        }
     }
 
     /// Returns a key's value unless it has expired, without counting an access. Look the key up first.

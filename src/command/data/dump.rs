@@ -25,6 +25,7 @@ use larder_store::db::Found;
 use larder_store::db::put::NewValue;
 use larder_store::entry::Metadata;
 use larder_store::key::Key;
+use larder_store::table::ValueBuffer;
 use larder_store::value::Value;
 
 /// Rows of the command table.
@@ -132,7 +133,7 @@ fn dump_value(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.db(&key);
-    let Some(mut payload) = db.plain_value(found, &mut Vec::new()).map(value_dump::body) else {
+    let Some(mut payload) = db.plain_value(found, &mut ValueBuffer::default()).map(value_dump::body) else {
         cx.reply.null();
         return Ok(());
     };

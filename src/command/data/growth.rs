@@ -69,6 +69,31 @@ pub(crate) fn check_value(
     check(cx, db, key.bytes, value.heap_bytes().saturating_sub(replaced_bytes))
 }
 
+/// Checks an edit that adds `bytes` by the expansion of a compressed hash. Returns false if the hash must be compressed again.
+///
+/// # Errors
+/// `OOM`, because the data is at the ceiling, or the hash can be neither plain nor compressed.
+#[cold]
+pub(crate) fn check_expansion(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<bool, Error> {
+    let keyspace = &cx.hub.keyspace;
+    // A refusal would lose a write of the primary. Other edits must end somewhere: HEXPIRE leaves a hash plain in any case.
+    let is_internal = cx.session.is_internal();
+    let budget = keyspace.ledger.budget();
+    if budget.is_above_ceiling() && !keyspace.evicts_any_key() && !is_internal {
+        return Err(Error::OutOfMemory);
+    }
+    let all_bytes = bytes + earlier_bytes(cx).unwrap_or(0);
+    let has_room = budget.excess() + (all_bytes as i64) < budget.overdraft() / 2
+        && !keyspace.fills_pinned_share(all_bytes);
+    if !has_room && cx.data.db(key).compresses(key) {
+        return Ok(false);
+    }
+    if !is_internal {
+        take_room(cx, bytes)?;
+    }
+    Ok(true)
+}
+
 /// As [`check`], for bytes that are in the store already and only move to this key.
 ///
 /// # Errors

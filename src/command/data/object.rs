@@ -15,6 +15,8 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::{Db, Found};
+use larder_store::value::Collection;
+use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
@@ -98,6 +100,9 @@ fn reply_number(
 pub(crate) fn encoding_name(db: &Db, found: Found) -> &'static str {
     if let Some(collection) = db.collection(found) {
         return collection.encoding();
+    }
+    if let Some(hash) = db.hash(found) {
+        return Hash::encoding(hash.fields());
     }
     let length = string_length(db, Some(found));
     if db.is_raw(found) {

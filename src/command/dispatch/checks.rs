@@ -114,6 +114,7 @@ fn check_pinned_keys(
     let Err(error) = rule_effects::reject_pinned_keys(hub, session, session.db, command, args) else {
         return Ok(());
     };
+    hub.keyspace.require_compression();
     if hub.keyspace.awaits_scheduled_training() {
         return Err(AdmitError::Retry);
     }
@@ -155,7 +156,10 @@ fn evict(
     wanted_bytes: usize,
 ) -> Result<(), AdmitError> {
     let keyspace = &worker.hub.keyspace;
-    if keyspace.awaits_training(wanted_bytes) {
+    // The databases 1 to 15 of a node leave the last eighth to other keys.
+    let is_bounded = db != 0 && keyspace.map_of(db).database_slot().is_some() && keyspace.is_full_for(db);
+    let spared_bytes = if is_bounded { keyspace.ledger.budget().last_eighth() as usize } else { 0 };
+    if keyspace.awaits_training(wanted_bytes + spared_bytes) {
         return Err(AdmitError::Retry);
     }
     let shard = match command.spec.single_key {

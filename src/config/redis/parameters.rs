@@ -66,7 +66,6 @@ const WITHOUT_EFFECT: &[&str] = &[
     "propagation-error-behavior",
     "rdb-*",
     "rdbchecksum",
-    "rdbcompression",
     "rdma-*",
     "repl-*",
     "replica-*",

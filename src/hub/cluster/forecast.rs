@@ -11,6 +11,7 @@ use crate::mailboxes::persistence::Ending;
 use larder_cluster::forecast::{KeyCount, Obstacle, Situation, Step};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{Member, MembershipState, SlotTable};
+use larder_config::redis::Dialect;
 
 const DRAIN_UNFINISHED: &str = "the drain has not finished, so the node keeps its keys and goes on; check the other nodes \
     and cluster-drain-timeout, or use UPGRADE FORCE";
@@ -109,6 +110,22 @@ impl Hub {
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
+    /// Whether the end of this process writes the RDB file, and not the restart file. Redis's name promises that, and so does
+    /// SHUTDOWN SAVE of a single server.
+    pub fn ends_with_rdb_file(&self) -> bool {
+        let ending = self.persistence.status().ending;
+        match ending {
+            Ending::Upgrade { .. } => false,
+            Ending::Save if !self.cluster.is_enabled() => true,
+            _ => self.config.dialect() == Dialect::Redis,
+        }
+    }
+
+    /// About the most that the file of a stop takes, without the values on the flash tier.
+    pub fn final_snapshot_bytes(&self) -> u64 {
+        if self.ends_with_rdb_file() { self.keyspace.plain_bytes() } else { self.keyspace.used_bytes() }
+    }
+
     /// Whether `dir` has room for all keys. It logs a warning if not.
     fn has_room_for_snapshot(&self) -> bool {
         let config = self.config.load();
@@ -117,7 +134,7 @@ impl Hub {
         let earlier =
             config.snapshot_path().and_then(|path| fs::metadata(path).ok()).filter(|file| file.nlink() == 1);
         let free_bytes = free_bytes.saturating_add(earlier.map_or(0, |file| file.len()));
-        let has_room = free_bytes >= self.keyspace.plain_bytes();
+        let has_room = free_bytes >= self.final_snapshot_bytes();
         if !has_room {
             tracing::warn!("{} has no room for a snapshot; draining instead", config.dir);
         }

@@ -202,9 +202,13 @@ impl Ticket {
     fn ask(&mut self, wanted_bytes: usize, purpose: Purpose) -> Grant {
         let hub = Arc::clone(&self.hub);
         let empty_bytes = if purpose == Purpose::Input { wanted_bytes } else { 0 };
+        let margin_bytes = hub.keyspace.ledger.budget().margin() as usize;
+        let evicted_bytes = (self.client.memory_bytes() + wanted_bytes).saturating_sub(margin_bytes);
+        let awaits_training = hub.keyspace.awaits_training(evicted_bytes);
         let mut queue = hub.process.admissions.queue.lock();
-        self.is_waiting =
-            queue.head != Some(self.number) || self.spares_keys(&queue, wanted_bytes - empty_bytes);
+        self.is_waiting = awaits_training
+            || queue.head != Some(self.number)
+            || self.spares_keys(&queue, wanted_bytes - empty_bytes);
         if let Some(waiter) = queue.waiters.get_mut(&self.number) {
             waiter.wanted_bytes = self.is_waiting.then_some(purpose.needed_room(wanted_bytes));
         }

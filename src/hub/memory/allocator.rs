@@ -30,6 +30,18 @@ pub struct AllocatorBytes {
     pub retained: u64,
 }
 
+impl AllocatorBytes {
+    /// Converts each number.
+    pub fn map(self, convert: impl Fn(u64) -> u64) -> Self {
+        Self {
+            allocated: convert(self.allocated),
+            active: convert(self.active),
+            resident: convert(self.resident),
+            retained: convert(self.retained),
+        }
+    }
+}
+
 /// Reads jemalloc's statistics; all zero if it does not provide them.
 pub fn bytes() -> AllocatorBytes {
     // jemalloc updates its statistics only when the epoch advances.

@@ -58,14 +58,18 @@ impl Report {
 pub struct Storage {
     pub compression: CompressionEffect,
     pub gain: Gain,
+    /// The memory for which exempt values wait to become plain.
+    pub lacking_bytes: u64,
+    /// Whether compression is on, and a user may read only some of the keys.
+    pub mixes_users: bool,
     /// `None` unless the node saves snapshots without a command.
     pub disk: Option<DiskRoom>,
 }
 
-/// The memory that a node with `compression no` would save with compression.
+/// The memory that a node would save with compression if that is off, and otherwise the memory that does not shrink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Gain {
-    /// The node may compress already, is less than half full, or has too few strings.
+    /// The node is less than half full and compresses nothing, or has too few values.
     #[default]
     Unknown,
     /// Its first estimate is under way.
@@ -73,6 +77,13 @@ pub enum Gain {
     Estimated {
         used_bytes: u64,
         saved_bytes: u64,
+    },
+    /// See [`Obstacles`](larder_store::compression::obstacles::Obstacles).
+    Limited {
+        used_bytes: u64,
+        large_bytes: u64,
+        random_bytes: u64,
+        exempt_bytes: u64,
     },
 }
 

@@ -212,7 +212,7 @@ catalog! {
             "Memory used that counts towards maxmemory."
             |now| now.hub.keyspace.used_bytes();
         Gauge "larder_memory_plain_bytes" []
-            "Memory that the keys would use without compression. A snapshot is about as large."
+            "Memory that the keys would use without compression. An RDB file is at most about as large."
             |now| now.hub.keyspace.plain_bytes();
         Gauge "larder_memory_pinned_bytes" []
             "Memory of the keys with the rule EVICT no. Their writes fail above half of maxmemory."
@@ -227,13 +227,13 @@ catalog! {
             "Memory of clients, held requests and Lua, which may come on top of maxmemory."
             |now| now.hub.clients_bytes();
         Gauge "larder_compressed_values" []
-            "Strings that are compressed, including copies."
+            "Strings and hashes that are compressed, including copies."
             |now| now.compression.values;
         Gauge "larder_compressed_plain_bytes" []
-            "Length of the compressed strings, as clients read them."
+            "Length of the compressed values, as clients read them."
             |now| now.compression.plain_bytes;
         Gauge "larder_compressed_stored_bytes" []
-            "Length of the compressed strings, as they are stored."
+            "Length of the compressed values, as they are stored."
             |now| now.compression.stored_bytes;
         Gauge "larder_compression_dictionary_bytes" []
             "Memory of the dictionaries for compression. It is part of the used memory."

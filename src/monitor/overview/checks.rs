@@ -46,13 +46,16 @@ pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
     if config.dir.is_empty() || !config.saves_unasked() {
         return None;
     }
-    // The snapshot of a shutdown has only the stubs, so a disk that gets no others needs no room for the tier's values.
+    // A restart file has only stored bytes and stubs, so a disk that gets no RDB file needs no room for the plain values.
     let has_saved = {
         let save = &hub.persistence.status().save;
         save.succeeded_ms != 0 || save.error.is_some()
     };
-    let cold_bytes = if has_saved || !config.save.0.is_empty() { cold_plain_bytes(hub) } else { 0 };
-    let needed_bytes = hub.keyspace.plain_bytes().saturating_add(cold_bytes);
+    let needed_bytes = if has_saved || !config.save.0.is_empty() || hub.ends_with_rdb_file() {
+        hub.keyspace.plain_bytes().saturating_add(cold_plain_bytes(hub))
+    } else {
+        hub.final_snapshot_bytes()
+    };
     Some(DiskRoom { needed_bytes, free_bytes: hub.free_disk_bytes()? })
 }
 

@@ -116,6 +116,7 @@ impl Reports {
             overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
         }
         gain::add_advice(&mut overview.advice, current.iter().map(|report| report.storage.gain));
+        gain::add_warnings(&mut overview.advice, current.iter().map(|report| report.storage));
         overview.stop_obstacle = stop_obstacle(&overview, view.stop_obstacle);
         overview
     }

@@ -8,7 +8,7 @@
 //! - `checks`: checks of the setup
 //! - `advice`: the worth of more or less memory, and suggested rules
 //! - `flash`: the fill, the reads and the wear of the flash tier
-//! - `gain`: the memory that compression would save where it is off
+//! - `gain`: the memory that compression would save where it is off, and the reasons why it saves no more
 //! - `waits`: the wait timeouts under GUARD, and the advice on them
 
 mod advice;

@@ -53,6 +53,8 @@ pub(crate) fn own_report(
                 cores: history.compression_cores(),
             },
             gain,
+            lacking_bytes: hub.keyspace.compression_stats().lacking_bytes,
+            mixes_users: super::gain::mixes_users(hub),
             disk: checks::own_disk(hub),
         },
         name,

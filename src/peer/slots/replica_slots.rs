@@ -198,6 +198,7 @@ impl SlotOwnership {
         if budget.admits_copy(growth_bytes.try_into().unwrap_or(i64::MAX), planned_bytes.cast_signed()) {
             return true;
         }
+        keyspace.require_compression();
         // Without eviction, no wait makes room for the copy.
         if keyspace.evicts()
             && state.eviction_delay.record_refusal(self.hub.clock.mono_ms())

@@ -6,6 +6,7 @@
 use crate::attributes::AttributesBuf;
 use crate::capture::records::put_attributes;
 use crate::keyspace::Keyspace;
+use crate::table::ValueBuffer;
 use crate::transfer::dirty_keys::DirtyKeys;
 use crate::value::ValueRef;
 use crate::value::rdb::{self, Dialect};
@@ -113,7 +114,7 @@ impl ShardChanges<'_> {
         let mut guard = self.keyspace.lock(self.shard);
         let mut changed = Vec::new();
         let mut bytes = 0;
-        let mut buffer = Vec::new();
+        let mut buffer = ValueBuffer::default();
         let mut cold_keys = Vec::new();
         if self.keyspace.is_reserved(self.shard) {
             return Ok(changed);

@@ -16,9 +16,9 @@ pub const COLD_KEY_FIELD: &[u8] = b"larder-cold";
 const READS_MAX: usize = 16;
 
 impl ColdKey {
-    fn push(&self, string: &[u8], out: &mut RecordBuffer) {
+    fn push(&self, string: &[u8], dialect: Dialect, out: &mut RecordBuffer) {
         let meta = KeyMeta { attributes: self.attributes.as_attributes(), ..self.meta };
-        out.push(meta, &self.name, |out| rdb::encode(ValueRef::Str(string), Dialect::Redis, out));
+        out.push(meta, &self.name, |out| rdb::encode(ValueRef::Str(string), dialect, out));
     }
 }
 
@@ -40,13 +40,13 @@ impl ColdKeys {
 
     /// Waits for the value of the next key, and appends its record. Returns `None` after the last key, and an error
     /// for a key that is left out.
-    pub fn push_value(&mut self, out: &mut RecordBuffer) -> Option<Result<(), ReadError>> {
+    pub fn push_value(&mut self, dialect: Dialect, out: &mut RecordBuffer) -> Option<Result<(), ReadError>> {
         for key in self.keys.iter().take(READS_MAX).skip(self.reads.len()) {
             self.reads.push_back(key.value.start_read());
         }
         let key = self.keys.pop_front()?;
         let plain = self.reads.pop_front()?.wait().and_then(|record| key.value.plain(record));
-        Some(plain.map(|plain| key.push(&plain, out)))
+        Some(plain.map(|plain| key.push(&plain, dialect, out)))
     }
 
     /// As [`Self::push_value`], with the stub in place of the value. It reads nothing.
@@ -59,7 +59,7 @@ impl ColdKeys {
             return Some(Err(ReadError::Dropped));
         }
         let mut record = RecordBuffer::default();
-        key.push(&key.value.stub.encode(), &mut record);
+        key.push(&key.value.stub.encode(), Dialect::Internal, &mut record);
         out.keys += 1;
         out.tail.push(opcode::AUX);
         rdb::put_text(&mut out.tail, COLD_KEY_FIELD);

@@ -36,7 +36,7 @@ impl LoadedKey<'_> {
         let key = &shard_map.key(&name);
         let found = db.peek(key);
         let metadata =
-            Metadata { expires_at_ms: meta.expires_at_ms, raw: false, attributes: meta.attributes };
+            Metadata { expires_at_ms: meta.expires_at_ms, raw: meta.raw, attributes: meta.attributes };
         // The access clock cannot tell longer idle times apart.
         let accessed_ms = now_ms.saturating_sub(meta.idle_seconds.min(u64::from(u16::MAX)) * 1000);
         let stored = db.put(key, found, value, metadata, accessed_ms);
@@ -63,7 +63,8 @@ impl Keyspace {
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
         self.train_if_needed(wanted_bytes);
         let _turn = self.wait_for_flash(wanted_bytes);
-        if self.reclaimer(shard).before_load(wanted_bytes) == Err(OutOfMemory) {
+        // As in Redis, `noeviction` loads all keys, and refuses writes afterwards.
+        if self.reclaimer(shard).before_load(wanted_bytes) == Err(OutOfMemory) && self.evicts() {
             return keys.drain(..).count();
         }
         let mut guard = self.lock(shard);

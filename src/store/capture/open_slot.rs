@@ -1,10 +1,12 @@
 //! The state of a slot that a snapshot has saved in part, between two holds of the shard's lock.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use ahash::RandomState;
 
 use crate::capture::records::RecordBuffer;
+use crate::compression::snapshot::Dictionaries;
 use crate::local_slot::LocalSlot;
 use crate::value::rdb::{Dialect, StepStart};
 
@@ -22,6 +24,8 @@ const PRESERVED_MAX_SHARE: usize = 4;
 pub(crate) struct OpenSlot {
     pub(super) slot: LocalSlot,
     pub(super) dialect: Dialect,
+    /// Present for a restart file, which has the values of these dictionaries as they are stored.
+    pub(super) dictionaries: Option<Arc<Dictionaries>>,
     /// Unix time at which the slot was opened. Keys that had expired by then are left out.
     pub(super) now_ms: u64,
     /// The walk has passed all keys with a lower hash; `None` if it has passed all.

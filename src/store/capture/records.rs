@@ -10,7 +10,7 @@ use crate::attributes::{Attributes, AttributesBuf, Freshness};
 use crate::capture::field_ttls::FieldTtlKeys;
 use crate::entry::{FREQUENCY_MAX, Queue};
 use crate::flash::stub::ColdValue;
-use crate::value::rdb::{self, kind, opcode};
+use crate::value::rdb::{self, Dialect, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses, and is left out.
 const COUNTER_NEW: u8 = 5;
@@ -41,6 +41,8 @@ pub struct KeyMeta<'a> {
     pub idle_seconds: u64,
     /// Redis's logarithmic access counter.
     pub counter: Option<u8>,
+    /// See [`Metadata::raw`](crate::entry::Metadata::raw). Only a restart file has it.
+    pub raw: bool,
 }
 
 impl KeyMeta<'_> {
@@ -74,10 +76,17 @@ pub(super) struct ColdKey {
     pub(super) value: ColdValue,
 }
 
+#[derive(Debug)]
+enum Chunk {
+    Encoded(Bytes),
+    /// A long string, which is encoded after the release of its lock.
+    String(Bytes, Dialect),
+}
+
 /// RDB items in order. Long strings are shared with the store, not copied.
 #[derive(Debug, Default)]
 pub struct RecordBuffer {
-    chunks: Vec<Bytes>,
+    chunks: Vec<Chunk>,
     chunk_bytes: usize,
     /// The bytes after the chunks.
     pub(crate) tail: Vec<u8>,
@@ -104,7 +113,10 @@ impl RecordBuffer {
     pub fn drain<E>(&mut self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         self.chunk_bytes = 0;
         for chunk in self.chunks.drain(..) {
-            write(&chunk)?;
+            match chunk {
+                Chunk::Encoded(bytes) => write(&bytes)?,
+                Chunk::String(string, dialect) => dialect.write_long_string(&string, &mut write)?,
+            }
         }
         write(&self.tail)?;
         self.tail.clear();
@@ -140,6 +152,9 @@ impl RecordBuffer {
         if let Some(counter) = meta.counter {
             out.extend_from_slice(&[opcode::FREQUENCY, counter]);
         }
+        if meta.raw {
+            out.push(opcode::RAW);
+        }
         let start = out.len();
         rdb::put_text(out, key);
         let type_at = out.len();
@@ -153,18 +168,15 @@ impl RecordBuffer {
     }
 
     /// Appends a key with a long string.
-    pub(crate) fn push_shared(&mut self, meta: KeyMeta<'_>, key: &[u8], string: Bytes) {
-        self.push(meta, key, |out| {
-            out.push(kind::STRING);
-            rdb::put_length(out, string.len() as u64);
-        });
-        self.push_chunk(string);
+    pub(crate) fn push_shared(&mut self, meta: KeyMeta<'_>, key: &[u8], string: Bytes, dialect: Dialect) {
+        self.push(meta, key, |out| out.push(kind::STRING));
+        self.push_chunk(Chunk::String(string, dialect));
     }
 
     /// Adds a key whose value is on the flash tier.
     pub(crate) fn push_cold(&mut self, meta: KeyMeta<'_>, key: &[u8], value: ColdValue) {
-        let KeyMeta { expires_at_ms, attributes, idle_seconds, counter } = meta;
-        let meta = KeyMeta { expires_at_ms, attributes: Attributes::default(), idle_seconds, counter };
+        let KeyMeta { expires_at_ms, attributes, idle_seconds, counter, raw } = meta;
+        let meta = KeyMeta { expires_at_ms, attributes: Attributes::default(), idle_seconds, counter, raw };
         self.keys += 1;
         self.cold_keys.push(ColdKey { name: key.into(), meta, attributes: attributes.into(), value });
     }
@@ -174,15 +186,16 @@ impl RecordBuffer {
         self.keys += other.keys;
         self.cold_keys.extend(other.cold_keys);
         self.field_ttl_keys.merge(other.field_ttl_keys);
-        for chunk in other.chunks.into_iter().chain([other.tail.into()]) {
+        for chunk in other.chunks.into_iter().chain([Chunk::Encoded(other.tail.into())]) {
             self.push_chunk(chunk);
         }
     }
 
-    fn push_chunk(&mut self, chunk: Bytes) {
-        if !chunk.is_empty() {
-            self.chunk_bytes += self.tail.len() + chunk.len();
-            self.chunks.extend([Bytes::copy_from_slice(&self.tail), chunk]);
+    fn push_chunk(&mut self, chunk: Chunk) {
+        let (Chunk::Encoded(bytes) | Chunk::String(bytes, _)) = &chunk;
+        if !bytes.is_empty() {
+            self.chunk_bytes += self.tail.len() + bytes.len();
+            self.chunks.extend([Chunk::Encoded(Bytes::copy_from_slice(&self.tail)), chunk]);
             self.tail.clear();
         }
     }

@@ -10,11 +10,12 @@ use crate::entry::{self, Metadata};
 use crate::index::KeyHash;
 use crate::key::Key;
 use crate::memory::arena::Handle;
-use crate::table::EntryTable;
+use crate::table::{EntryTable, ValueBuffer};
 use crate::value::Value;
-use crate::value::rdb::{self, Dialect, StepStart};
+use crate::value::rdb::{self, StepStart, kind};
 
 const STEP_BYTES: usize = 128 * 1024;
+const LZF_STEP_BYTES: usize = 16 * 1024;
 /// A step ends with a bucket of the index, so most steps take one bucket.
 const STEP_ENTRIES: usize = 32;
 
@@ -45,7 +46,9 @@ impl OpenSlot {
             // A new key is listed, too: it did not exist when the slot was opened, so the walk must skip it.
             self.handled.insert(hashed.hash);
             let Some(handle) = handle else { return };
-            let mut next = begin_record(table, handle, self.dialect, self.now_ms, &mut self.preserved);
+            let mut preserved = std::mem::take(&mut self.preserved);
+            let mut next = begin_record(self, table, handle, &mut preserved);
+            self.preserved = preserved;
             while let Some(from) = next
                 && let Some(value) = table.object_value(handle)
             {
@@ -112,8 +115,7 @@ impl OpenSlot {
         }
         let Some(handle) = table.peek(&key) else { return false };
         self.handled.insert(key.hashed.hash);
-        self.current =
-            begin_record(table, handle, self.dialect, self.now_ms, out).map(|next| (name.clone(), next));
+        self.current = begin_record(self, table, handle, out).map(|next| (name.clone(), next));
         true
     }
 
@@ -134,7 +136,8 @@ impl OpenSlot {
 
     fn capture_buckets(&mut self, table: &EntryTable, out: &mut RecordBuffer) {
         let hash_of = |handle: &Handle| table.shard_map.hash(table.key(*handle));
-        let end_bytes = out.bytes() + STEP_BYTES;
+        // LZF takes longer for a byte, and its output is shorter.
+        let end_bytes = out.bytes() + if self.dialect.has_lzf() { LZF_STEP_BYTES } else { STEP_BYTES };
         let mut handles = Vec::new();
         let mut entries = 0;
         while entries < STEP_ENTRIES
@@ -150,7 +153,7 @@ impl OpenSlot {
                 if !self.needs(hash_of(&handle)) {
                     continue;
                 }
-                let next = begin_record(table, handle, self.dialect, self.now_ms, out);
+                let next = begin_record(self, table, handle, out);
                 self.current = next.map(|next| (table.key(handle).into(), next));
                 if self.current.is_some() || out.bytes() >= end_bytes {
                     // A bucket has no order, so the next step reads it again and skips these keys.
@@ -173,17 +176,18 @@ impl OpenSlot {
 /// Appends the record of an entry, unless it has expired. Returns the start of the next step if the value is a
 /// large collection.
 fn begin_record(
+    open: &OpenSlot,
     table: &EntryTable,
     handle: Handle,
-    dialect: Dialect,
-    now_ms: u64,
     out: &mut RecordBuffer,
 ) -> Option<StepStart> {
     let cell = table.arena.cell(handle);
-    let Metadata { expires_at_ms, attributes, .. } = table.metadata(handle);
+    let OpenSlot { dialect, now_ms, .. } = *open;
+    let Metadata { expires_at_ms, attributes, raw } = table.metadata(handle);
     let idle_seconds = table.idle_seconds(handle, now_ms);
     let counter = KeyMeta::counter_of(entry::queue(cell), entry::frequency(cell));
-    let meta = KeyMeta { expires_at_ms, attributes, idle_seconds, counter };
+    let meta =
+        KeyMeta { expires_at_ms, attributes, idle_seconds, counter, raw: raw && open.dictionaries.is_some() };
     if meta.has_expired(now_ms) {
         return None;
     }
@@ -192,13 +196,28 @@ fn begin_record(
         out.push_cold(meta, key, cold.detach());
         return None;
     }
+    if let Some(dictionaries) = &open.dictionaries
+        && let Some(compressed) = table.compressed(handle)
+        && dictionaries.get(compressed.head().dictionary).is_some()
+    {
+        out.push(meta, key, |out| {
+            let head = compressed.head().encode();
+            out.push(kind::COMPRESSED);
+            rdb::put_length(out, (head.len() + compressed.content().len()) as u64);
+            out.extend_from_slice(&head);
+            out.extend_from_slice(compressed.content());
+        });
+        return None;
+    }
     match table.object_value(handle) {
-        Some(Value::Str(string)) if string.len() >= STEP_BYTES => out.push_shared(meta, key, string.clone()),
+        Some(Value::Str(string)) if string.len() >= STEP_BYTES => {
+            out.push_shared(meta, key, string.clone(), dialect)
+        }
         Some(value) if rdb::needs_parts(value) => {
             return out.push(meta, key, |out| rdb::encode_step(value, dialect, None, out));
         }
         _ => {
-            let mut buffer = Vec::new();
+            let mut buffer = ValueBuffer::default();
             // A damaged value is left out, as if it had been evicted.
             let value = table.plain_value(handle, &mut buffer)?;
             out.push(meta, key, |out| rdb::encode(value, dialect, out));

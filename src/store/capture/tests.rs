@@ -10,6 +10,7 @@ use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::eviction::policy::Policy;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
+use crate::table::ValueBuffer;
 use crate::value::Thresholds;
 use crate::value::digest::of_value;
 use crate::value::rdb::{self, Dialect, RdbReader, kind, opcode};
@@ -66,7 +67,7 @@ fn contents(keyspace: &Keyspace) -> Contents {
     let keys = shard.dbs().flat_map(|(number, db)| (0..2 * KEYS).map(move |key| (number, db, name(key))));
     let digest = |(number, db, name): (usize, &Db, Vec<u8>)| {
         let found = db.peek(&db.table.shard_map.key(&name))?;
-        Some(((number, name), of_value(db.plain_value(found, &mut Vec::new())?, 1, 0)))
+        Some(((number, name), of_value(db.plain_value(found, &mut ValueBuffer::default())?, 1, 0)))
     };
     keys.filter_map(digest).collect()
 }

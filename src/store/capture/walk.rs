@@ -1,10 +1,13 @@
 //! The walk of a snapshot over all slots in ascending order, so on a cluster node the databases 1 to 15 come last. One
 //! walk runs at a time.
 
+use std::sync::Arc;
+
 use crate::capture::field_ttls::FieldTtlKeys;
 use crate::capture::open_slot::OpenSlot;
 use crate::capture::records::RecordBuffer;
 use crate::capture::steps::SlotProgress;
+use crate::compression::snapshot::Dictionaries;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::shard::Shard;
@@ -35,6 +38,7 @@ pub struct WalkInterrupted;
 pub struct SnapshotWalk<'a> {
     keyspace: &'a Keyspace,
     dialect: Dialect,
+    dictionaries: Option<Arc<Dictionaries>>,
     next_slot: u16,
     /// Databases in which that slot is open, as bits.
     open_dbs: u16,
@@ -43,7 +47,19 @@ pub struct SnapshotWalk<'a> {
 impl<'a> SnapshotWalk<'a> {
     /// Begins at slot 0.
     pub fn new(keyspace: &'a Keyspace, dialect: Dialect) -> Self {
-        Self { keyspace, dialect, next_slot: 0, open_dbs: 0 }
+        Self { keyspace, dialect, dictionaries: None, next_slot: 0, open_dbs: 0 }
+    }
+
+    /// Begins the walk for a restart file, which has these dictionaries.
+    pub fn for_restart(keyspace: &'a Keyspace, dictionaries: Dictionaries) -> Self {
+        let mut walk = Self::new(keyspace, Dialect::Internal);
+        walk.dictionaries = Some(Arc::new(dictionaries));
+        walk
+    }
+
+    /// The encoding of its plain values.
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
     }
 
     /// Number of slots that are complete.
@@ -103,6 +119,7 @@ impl<'a> SnapshotWalk<'a> {
         for &number in &used {
             let db = shard.db(number);
             let mut open = OpenSlot::new(slot, self.dialect, now_ms, db.plain_bytes());
+            open.dictionaries = self.dictionaries.clone();
             if number == used[0] {
                 out.select(number);
                 progress = open.step(&db.table, out);

@@ -1,4 +1,4 @@
-//! Decides for each string that is written to one database whether to compress it.
+//! Decides for each value that is written to one database whether to compress it.
 //!
 //! Values that a client has compressed or encrypted do not shrink, and an attempt costs more than the whole write. So after some
 //! failures with similar values, more and more of them are skipped.
@@ -7,12 +7,11 @@ use std::sync::Arc;
 
 use super::codec::{BLOCK_HEADER_BYTES, Encoder, PLAIN_BYTES_MAX, ZstdBlock};
 use super::schedule::Written;
-use crate::entry::INLINE_KEY_MAX;
 use larder_base::rules::lookup::RuleTable;
 
-/// Shortest string that is compressed. Shorter ones gain too little beside their key and header.
+/// Shortest value that is compressed. Shorter ones gain too little beside their key and header.
 pub(crate) const PLAIN_BYTES_MIN: usize = 64;
-/// A compressed value must be shorter than its string by this part of it.
+/// A compressed value must be shorter than its plain bytes by this part of it.
 const GAIN_SHARE: usize = 8;
 /// Failures in a row before values are skipped.
 const FAILURES_TOLERATED: u8 = 8;
@@ -30,6 +29,8 @@ pub(crate) struct Setting {
     /// Whether the writes are counted for the schedule. It is true if there is an encoder.
     pub(super) is_watching: bool,
     pub(super) encoder: Option<Arc<Encoder>>,
+    /// Whether the room is needed. Otherwise writes are neither counted nor compressed.
+    pub(super) is_active: bool,
     /// See [`Mode::Always`](super::Mode::Always).
     pub(super) takes_all: bool,
 }
@@ -42,7 +43,7 @@ struct Backoff {
     skips: u8,
 }
 
-/// A string that may be compressed.
+/// The plain bytes of a value that may be compressed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate<'a> {
     plain: &'a [u8],
@@ -55,11 +56,34 @@ impl Candidate<'_> {
     }
 }
 
+/// The entries that a sweep converts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum SweepScope {
+    #[default]
+    All,
+    /// The plain hashes that nobody has edited since the last sweep.
+    IdleHashes,
+}
+
+/// What a database's last sweep has left undone, and what has happened since its start. Sizes are estimates, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SweepBacklog {
+    /// The hashes that are plain because of an edit.
+    pub(super) edited_bytes: usize,
+    /// The growth by writes and edits.
+    pub(super) added_bytes: usize,
+    /// The hashes that did not shrink. The next sweep tries them again, so it comes later.
+    pub(super) futile_bytes: usize,
+    /// The memory that values lack which should become plain, or get another dictionary.
+    pub(super) lacking_bytes: usize,
+}
+
 /// The progress of a database's sweep.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SweepCursor {
     pub(super) slab: usize,
     pub(super) cell: usize,
+    pub(super) scope: SweepScope,
     /// Whether each compressed value is expanded, to find the damaged ones.
     pub(super) verifies: bool,
     /// Whether the last slice had room for longer compressed values.
@@ -78,6 +102,11 @@ pub(crate) struct Compressor {
     /// The writes that the schedule has not counted yet.
     pub(super) written: Written,
     pub(super) sweep: Option<SweepCursor>,
+    pub(super) backlog: SweepBacklog,
+    /// The growth by edits for which their writer has yet to sweep.
+    pub(super) owed_bytes: usize,
+    /// The memory of a value that was taken out of its entry for an edit. Its return is no growth.
+    pub(crate) taken_bytes: usize,
 }
 
 impl Default for Compressor {
@@ -89,6 +118,9 @@ impl Default for Compressor {
             backoffs: [Backoff::default(); CLASSES],
             written: Written::default(),
             sweep: None,
+            taken_bytes: 0,
+            owed_bytes: 0,
+            backlog: SweepBacklog::default(),
         }
     }
 }
@@ -97,7 +129,7 @@ impl Compressor {
     /// Takes over the keyspace's setting. A new dictionary may succeed where the old one has failed.
     pub(crate) fn set(&mut self, setting: &Setting) {
         self.bytes_min = match setting {
-            Setting { is_watching: false, .. } => usize::MAX,
+            Setting { is_watching: false, .. } | Setting { is_active: false, .. } => usize::MAX,
             Setting { takes_all: true, .. } => 0,
             _ => PLAIN_BYTES_MIN,
         };
@@ -115,32 +147,38 @@ impl Compressor {
         self.setting.encoder.as_deref()
     }
 
-    /// Whether a string of this length may be a [candidate](Self::candidate).
+    /// Whether new values are compressed.
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.setting.is_active && self.setting.encoder.is_some()
+    }
+
+    /// Whether a value of this length may be a [candidate](Self::candidate).
     #[inline(always)]
     pub(crate) fn concerns(&self, length: usize) -> bool {
         length >= self.bytes_min
     }
 
-    /// Returns a string unless it must stay plain. An edited one (`is_raw`) would probably be edited again.
+    /// Returns a value unless it must stay plain. An edited one (`is_raw`) would probably be edited again.
     #[inline]
     pub(crate) fn candidate<'a>(&self, key: &[u8], plain: &'a [u8], is_raw: bool) -> Option<Candidate<'a>> {
         let is_candidate = self.concerns(plain.len()) && self.allows(key, plain.len(), is_raw);
         is_candidate.then(|| Candidate { plain, is_binary: is_binary(plain) })
     }
 
-    /// Whether a string would be a candidate if compression were on.
+    /// Whether a value would be a candidate if compression were on.
     pub(super) fn may_sample(&self, key: &[u8], length: usize, is_raw: bool) -> bool {
         length >= PLAIN_BYTES_MIN && self.allows(key, length, is_raw)
     }
 
     #[inline]
     fn allows(&self, key: &[u8], length: usize, is_raw: bool) -> bool {
-        !is_raw && length <= PLAIN_BYTES_MAX && key.len() <= INLINE_KEY_MAX && !self.is_exempt(key)
+        !is_raw && length <= PLAIN_BYTES_MAX && !self.is_exempt(key)
     }
 
     /// Whether a key has the rule `COMPRESS no`.
     #[inline]
-    pub(super) fn is_exempt(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_exempt(&self, key: &[u8]) -> bool {
         self.rules.as_ref().and_then(|rules| rules.find(key)).is_some_and(|rule| rule.options.is_plain)
     }
 
@@ -179,6 +217,17 @@ impl Compressor {
         block
     }
 
+    /// Counts an edit that leaves a hash plain, with its memory before and after.
+    #[inline]
+    pub(crate) fn count_edit(&mut self, before: usize, after: usize) {
+        let bytes = after.saturating_sub(before + std::mem::take(&mut self.taken_bytes));
+        if self.concerns(after) {
+            self.backlog.edited_bytes += bytes;
+            self.backlog.added_bytes += bytes;
+            self.owed_bytes += bytes;
+        }
+    }
+
     /// Counts the write of a candidate, which takes `stored_bytes`.
     #[inline]
     pub(crate) fn count(&mut self, candidate: Candidate<'_>, stored_bytes: usize) {
@@ -186,6 +235,7 @@ impl Compressor {
         self.written.binary_values += u64::from(candidate.is_binary);
         self.written.plain_bytes += candidate.plain.len() as u64;
         self.written.stored_bytes += stored_bytes as u64;
+        self.backlog.added_bytes += stored_bytes;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Trains dictionaries in a thread, brings them to the shards, and sweeps in place of eviction.
+//! Trains dictionaries in a thread, and brings them to the shards.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,24 +7,23 @@ use std::time::Duration;
 use tracing::info;
 
 use super::codec::{self, Encoder};
+use super::compressor::Setting;
 use super::sample::{Sample, training_bytes};
 use super::schedule::{Outcome, Written};
 use super::shared::SharedState;
 use super::status::{CompressionStats, Estimate, Mode, State};
 use super::sweep::Sweeper;
 use super::training::{self, VALUES_MIN};
-use super::values::Totals;
-use crate::keyspace::guard::ShardGuard;
+use super::values::{DICTIONARIES_MAX, Totals};
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
-use crate::shard_set::ShardSet;
 use larder_base::clock::thread_cpu_ns;
 use larder_base::rng::Rng;
 use larder_base::text::human_memory;
 
 /// With less data, a dictionary takes more memory than it saves.
 const USED_BYTES_MIN: u64 = 1 << 20;
-/// The part of the strings' memory that a new dictionary must save, because its sweep takes as long as their writes.
+/// The part of the values' memory that a new dictionary must save, because its sweep takes as long as their writes.
 const GAIN_MIN: f64 = 0.05;
 /// With this gain, a write must sweep only a few times its own size to make room, so even a full cache stops to evict.
 const LARGE_GAIN: f64 = 0.25;
@@ -38,7 +37,7 @@ const TEST_DICTIONARY_BYTES: usize = 1024;
 /// A trained dictionary, and its predicted effect.
 struct Trained {
     content: Vec<u8>,
-    /// The part of the strings' memory that it saves.
+    /// The part of the values' memory that it saves.
     gain: f64,
     saved_bytes: f64,
     /// The memory of the threads' contexts, and that of the dictionary with them.
@@ -64,10 +63,14 @@ impl Keyspace {
         let mut state = self.compression.state.lock();
         let is_continued = |mode| matches!(mode, Mode::Auto | Mode::Yes);
         let before = std::mem::replace(&mut state.mode, mode);
-        if before == mode || is_continued(before) && is_continued(mode) {
+        if before == mode {
             return;
         }
-        self.compression.reset(&mut state);
+        if is_continued(before) && is_continued(mode) {
+            self.renew_setting(&mut state);
+        } else {
+            self.compression.reset(&mut state);
+        }
         drop(state);
         if mode == Mode::Always {
             self.change_test_dictionary();
@@ -97,6 +100,7 @@ impl Keyspace {
         state.now_ms = now_ms;
         let is_test = state.mode == Mode::Always;
         drop(state);
+        self.follow_need();
         if is_test {
             self.change_test_dictionary();
         } else if !self.awaits_scheduled_training() && self.needs_training(0) {
@@ -140,9 +144,11 @@ impl Keyspace {
     #[inline(never)]
     fn is_full_without_dictionary(&self, wanted_bytes: usize) -> bool {
         let compression = &self.compression;
-        if self.ledger.budget().excess().saturating_add_unsigned(wanted_bytes as u64) <= 0
-            || compression.is_sweeping()
-        {
+        if self.ledger.budget().excess().saturating_add_unsigned(wanted_bytes as u64) <= 0 {
+            return false;
+        }
+        self.require_compression();
+        if compression.is_sweeping() {
             return false;
         }
         // The cache may have filled since the last maintenance of its shards.
@@ -158,19 +164,12 @@ impl Keyspace {
 
     /// Whether the mode allows a training with the present amount of data.
     fn may_train(&self, state: &SharedState) -> bool {
-        self.may_train_with(state, self.counted_bytes())
-    }
-
-    /// Whether the mode allows a training with this amount of data.
-    pub(super) fn may_train_with(&self, state: &SharedState, used_bytes: u64) -> bool {
-        let budget = self.ledger.budget();
-        // Writes of pinned keys fail just before these fill their share, so they count a little more.
-        let pinned_bytes = self.pinned_bytes().cast_signed() + budget.allowance();
-        let is_half_full = used_bytes.cast_signed().max(pinned_bytes) >= budget.share();
+        let used_bytes = self.counted_bytes();
+        let is_half_full = used_bytes.cast_signed() >= self.ledger.budget().share();
         match state.mode {
             Mode::No | Mode::Always => false,
             _ if state.is_tainted => true,
-            Mode::Auto => used_bytes >= USED_BYTES_MIN && (is_half_full || state.setting.encoder.is_some()),
+            Mode::Auto => used_bytes >= USED_BYTES_MIN && (is_half_full || state.setting.is_active),
             Mode::Yes => used_bytes >= USED_BYTES_MIN,
         }
     }
@@ -227,7 +226,7 @@ impl Keyspace {
                 let shrinks = trained.gain >= GAIN_MIN;
                 if shrinks {
                     // Unless the dictionary is adopted, it saves less than its own memory.
-                    outcome = Outcome::TooFewStrings;
+                    outcome = Outcome::TooFewValues;
                 }
                 if (shrinks && trained.saved_bytes > added_bytes || state.is_tainted)
                     && let Some(encoder) =
@@ -240,10 +239,10 @@ impl Keyspace {
                     }
                 }
             }
-            Ok(None) => outcome = Outcome::TooFewStrings,
+            Ok(None) => outcome = Outcome::TooFewValues,
             Err(reason) => state.count_failure(reason),
         }
-        // All strings may have become exempt. The sweep then needs a dictionary with nothing of them.
+        // All values may have become exempt. The sweep then needs a dictionary with nothing of them.
         if state.is_tainted {
             match compression.load(&mut state, &[], 0) {
                 Some(encoder) => self.adopt(&mut state, encoder),
@@ -255,7 +254,7 @@ impl Keyspace {
         }
         let now_ms = state.now_ms;
         state.schedule.finish(outcome, now_ms);
-        if outcome == Outcome::TooFewStrings {
+        if outcome == Outcome::TooFewValues {
             state.schedule.retry_after_growth(sampled_bytes);
         }
         drop(state);
@@ -269,8 +268,21 @@ impl Keyspace {
     pub(super) fn adopt(&self, state: &mut SharedState, encoder: Encoder) {
         state.is_tainted = false;
         self.compression.change_setting(state, true, Some(Arc::new(encoder)));
-        self.compression.sweeping.add(self.all_shards());
+        self.expect_sweeps(state);
         self.publish_dictionary_bytes();
+    }
+
+    /// Gives the shards the setting anew, with the same dictionary. They then sweep.
+    pub(super) fn renew_setting(&self, state: &mut SharedState) {
+        let Setting { is_watching, encoder, .. } = state.setting.clone();
+        self.compression.change_setting(state, is_watching, encoder);
+        self.expect_sweeps(state);
+    }
+
+    fn expect_sweeps(&self, state: &SharedState) {
+        if state.setting.is_active && state.setting.encoder.is_some() {
+            self.compression.sweeping.add(self.all_shards());
+        }
     }
 
     /// The threads whose contexts count as used memory.
@@ -278,7 +290,7 @@ impl Keyspace {
         self.shard_map().hash_shards().div_ceil(SHARDS_PER_CONTEXT)
     }
 
-    /// Trains on a sample, and tests the result against the `present` dictionary. `None` if there are too few strings.
+    /// Trains on a sample, and tests the result against the `present` dictionary. `None` if there are too few values.
     fn try_dictionary(&self, present: Option<&Encoder>, seed: u64) -> Result<Option<Trained>, &'static str> {
         let bytes = training_bytes(self.limit_bytes());
         let sample = Sample::draw(self, bytes, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed));
@@ -292,30 +304,35 @@ impl Keyspace {
         // This thread has just compressed a sample, so its contexts are about as large as those of a worker.
         let context_bytes = codec::context_bytes() * self.context_count();
         let bytes = encoder.bytes() + context_bytes as u64;
-        Ok(Some(Trained { content, gain, saved_bytes: gain * sample.string_bytes(), context_bytes, bytes }))
+        Ok(Some(Trained { content, gain, saved_bytes: gain * sample.value_bytes(), context_bytes, bytes }))
     }
 
     /// Predicts the effect of a new dictionary from a sample, whatever the mode. It changes nothing, and takes about 0.2 s.
-    /// `None` if there are too few strings. The caller must hold no lock.
+    /// `None` if there are too few values. The caller must hold no lock.
     pub fn estimate_compression(&self) -> Option<Estimate> {
         let present = self.compression.state.lock().setting.encoder.clone();
         let trained = self.try_dictionary(present.as_deref(), 0).ok()??;
         let used_bytes = self.counted_bytes();
-        // The draws are random, so the estimate of the strings may exceed all memory.
+        // The draws are random, so the estimate of the values may exceed all memory.
         let saved_bytes = trained.saved_bytes.min(trained.gain * used_bytes as f64) as u64;
         Some(Estimate { used_bytes, saved_bytes: saved_bytes.saturating_sub(trained.bytes) })
     }
 
-    /// Makes a dictionary of some strings as they are, which takes no time.
+    /// Makes a dictionary of some values as they are, which takes no time.
     pub(crate) fn change_test_dictionary(&self) {
         let seed = self.compression.version.load(Ordering::Relaxed);
         let sample = Sample::draw(self, TEST_DICTIONARY_BYTES, BACKGROUND_LOCK_WAIT, &mut Rng::seeded(seed));
-        let strings = sample.training.bytes();
+        let values = sample.training.bytes();
         // The first bytes differ from the magic number of a trained dictionary.
-        let content = [&[0; 8], &strings[..strings.len().min(TEST_DICTIONARY_BYTES)]].concat();
+        let content = [&[0; 8], &values[..values.len().min(TEST_DICTIONARY_BYTES)]].concat();
         let mut state = self.compression.state.lock();
-        // The mode may have changed since the tick, and no other one may have a dictionary with whole strings.
+        // The mode may have changed since the tick, and no other one may have a dictionary with whole values.
+        // The next process needs numbers for those of its restart file, beside its own.
+        let has_numbers = state.dictionaries.iter().filter(|known| known.strong_count() > 0).count()
+            < DICTIONARIES_MAX / 2
+            || state.setting.encoder.is_none();
         if state.mode == Mode::Always
+            && has_numbers
             && let Some(encoder) = self.compression.load(&mut state, &content, 0)
         {
             self.adopt(&mut state, encoder);
@@ -338,15 +355,22 @@ impl Keyspace {
         let compression = &self.compression;
         let mut totals = Totals::default();
         let mut written = Written::default();
+        let mut lacking_bytes = 0;
         for db in shard.dbs_mut() {
+            lacking_bytes += db.compressor.backlog.lacking_bytes;
             totals.add(db.table.compressed_values.totals);
             written = written + std::mem::take(&mut db.compressor.written);
         }
         let is_outdated = shard.compression.setting.version != compression.version.load(Ordering::Acquire);
-        if !is_outdated && written.values == 0 && totals == shard.compression.published {
+        let is_published = totals == shard.compression.published
+            && lacking_bytes == shard.compression.published_lacking_bytes;
+        if !is_outdated && written.values == 0 && is_published {
             return;
         }
         let mut state = compression.state.lock();
+        state.lacking_bytes += lacking_bytes;
+        state.lacking_bytes -=
+            std::mem::replace(&mut shard.compression.published_lacking_bytes, lacking_bytes);
         state.totals.add(totals);
         state.totals.subtract(std::mem::replace(&mut shard.compression.published, totals));
         if !is_outdated {
@@ -356,76 +380,17 @@ impl Keyspace {
         }
         let setting = state.setting.clone();
         drop(state);
+        let must_sweep = setting.encoder.is_some() && (setting.is_active || totals.values > 0);
         for db in shard.dbs_mut() {
             db.compressor.set(&setting);
-            if setting.encoder.is_some() {
+            if must_sweep {
                 Sweeper::new(db).restart();
             }
         }
-        if setting.encoder.is_some() {
+        if must_sweep {
             compression.sweeping.insert(number);
         }
         shard.compression.setting = setting;
-    }
-
-    /// The part of a shard's maintenance: follows the setting, and runs a slice of the sweep. Returns whether work remains.
-    pub(crate) fn sweep_slice(&self, shard: &mut ShardGuard<'_>) -> bool {
-        let number = shard.number();
-        self.update_shard(number, shard);
-        let budget = self.ledger.budget();
-        let may_grow = budget.excess() < if self.evicts() { budget.overdraft() } else { 0 };
-        let has_work = shard.dbs_mut().any(|db| Sweeper::new(db).slice(may_grow));
-        let sweeping = &self.compression.sweeping;
-        if !has_work && sweeping.contains(number) {
-            sweeping.take(ShardSet::of(number));
-            // This publishes the last slice, and starts again if a dictionary has come in between.
-            self.update_shard(number, shard);
-        }
-        has_work || sweeping.contains(number)
-    }
-
-    /// Sweeps in place of an eviction, for at most `slices`, until `excess_bytes` is no longer positive. Returns
-    /// whether the write may go on without an eviction.
-    #[inline(never)]
-    pub(crate) fn sweep_for<'a>(
-        &'a self,
-        own: usize,
-        slices: usize,
-        excess_bytes: &dyn Fn() -> i64,
-        lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
-    ) -> bool {
-        let mut busy = ShardSet::EMPTY;
-        for _ in 0..slices {
-            // The sweep does not keep up with the writes, or an operator has lowered the limit.
-            let budget = self.ledger.budget();
-            if budget.data - self.compression.bytes().cast_signed() > budget.data_max() + budget.allowance() {
-                return false;
-            }
-            let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
-                // A training, or the sweep of a busy shard, will free the memory a little later.
-                return self.compression.spares_keys();
-            };
-            let Some(mut shard) = lock(number) else {
-                busy.insert(number);
-                continue;
-            };
-            shard.exact = true;
-            // A slab with some strings that do not shrink becomes free only if these move.
-            if self.ledger.is_fragmented() {
-                shard.defrag_if_sparse();
-            }
-            self.sweep_slice(&mut shard);
-            drop(shard);
-            if excess_bytes() <= 0 {
-                break;
-            }
-        }
-        true
-    }
-
-    /// Whether a training or its sweep is about to free memory without the loss of a key.
-    pub fn is_making_room_by_compression(&self) -> bool {
-        self.compression.spares_keys()
     }
 
     /// The memory of the plain copies that the threads keep of often read values. It is no part of the data.
@@ -450,6 +415,7 @@ impl Keyspace {
             _ if compression.turn.is_locked() => State::Training,
             _ if shared.setting.encoder.is_none() => State::Waiting,
             _ if compression.is_sweeping() => State::Sweeping,
+            _ if !shared.setting.is_active => State::Ready,
             _ => State::On,
         };
         let dictionaries = shared.dictionaries.iter().filter(|dictionary| dictionary.strong_count() > 0);
@@ -458,6 +424,7 @@ impl Keyspace {
             values: shared.totals.values,
             plain_bytes: shared.totals.plain_bytes,
             stored_bytes: shared.totals.stored_bytes,
+            lacking_bytes: shared.lacking_bytes as u64,
             dictionaries: dictionaries.count() as u64,
             dictionary_bytes: compression.meter.dictionary_bytes.load(Ordering::Relaxed),
             trainings: shared.trainings,
@@ -467,7 +434,7 @@ impl Keyspace {
         }
     }
 
-    /// The memory that the keys would take without compression. A snapshot has about this size.
+    /// The memory that the keys would take without compression. An RDB file has at most about this size.
     pub fn plain_bytes(&self) -> u64 {
         self.used_bytes() + self.compression_stats().saved_bytes()
     }
@@ -478,10 +445,12 @@ fn log_result(trained: &Trained, is_first_dictionary: bool, is_adopted: bool, is
     let percent = (trained.gain * 100.0).max(0.0).round();
     let saved = human_memory(trained.saved_bytes as u64);
     match (is_adopted, is_first_dictionary) {
-        (true, true) => info!("compression begins: strings shrink by {percent} %, which frees about {saved}"),
-        (true, false) => info!("compression has a new dictionary: strings shrink by a further {percent} %"),
+        (true, true) => {
+            info!("compression has a dictionary: values shrink by {percent} %, which can free about {saved}")
+        }
+        (true, false) => info!("compression has a new dictionary: values shrink by a further {percent} %"),
         (false, true) if is_first_training => {
-            info!("values stay plain: compression would save only {percent} % of the strings, about {saved}");
+            info!("values stay plain: compression would save only {percent} % of the values, about {saved}");
         }
         (false, _) => {}
     }

@@ -1,4 +1,4 @@
-//! Each thread keeps the plain bytes of the compressed values that its clients read again and again.
+//! Each thread keeps the plain form of the compressed values that its clients read again and again.
 //!
 //! A value is looked up by its address, and counts as found only if its dictionary and all its compressed bytes are the same. So
 //! no write has to invalidate anything, and readers share no state. A value enters at its second read within a short time, so that
@@ -15,6 +15,8 @@ use ahash::RandomState;
 
 use super::codec::Dictionary;
 use super::values::CompressedValue;
+use crate::value::Collection;
+use crate::value::hash::Hash;
 use larder_base::budget::Budget;
 
 /// All threads together may use the margin divided by this.
@@ -48,11 +50,18 @@ impl HotAccount {
     }
 }
 
+#[derive(Clone)]
+enum Plain {
+    String(Rc<[u8]>),
+    Hash(Rc<Hash>),
+}
+
 struct HotValue {
     /// Identifies the dictionary by its address. A weak reference lets it be freed, and no other one can get that address.
     dictionary: Weak<Dictionary>,
     content: Box<[u8]>,
-    plain: Rc<[u8]>,
+    plain_bytes: usize,
+    plain: Plain,
     account: Arc<HotAccount>,
     bytes: usize,
 }
@@ -103,15 +112,16 @@ thread_local! {
 }
 
 impl HotValues {
-    fn read(&mut self, value: CompressedValue<'_>) -> Option<Rc<[u8]>> {
+    fn read(&mut self, value: CompressedValue<'_>) -> Option<Plain> {
         let content = value.content();
         let address = content.as_ptr().addr();
         if let Some(hot) = self.by_address.get(&address)
             && hot.dictionary.as_ptr() == Arc::as_ptr(value.dictionary())
-            && hot.plain.len() == value.plain_bytes()
+            && hot.plain_bytes == value.plain_bytes()
+            && matches!(hot.plain, Plain::Hash(_)) == value.is_hash
             && *hot.content == *content
         {
-            return Some(Rc::clone(&hot.plain));
+            return Some(hot.plain.clone());
         }
         let bytes = content.len() + value.plain_bytes() + OVERHEAD_BYTES;
         let max_bytes = value.dictionary().hot_account().thread_max_bytes.load(Relaxed);
@@ -123,24 +133,28 @@ impl HotValues {
     }
 
     #[cold]
-    fn admit(&mut self, value: CompressedValue<'_>, bytes: usize, max_bytes: usize) -> Option<Rc<[u8]>> {
+    fn admit(&mut self, value: CompressedValue<'_>, mut bytes: usize, max_bytes: usize) -> Option<Plain> {
+        let plain = if value.is_hash {
+            let hash = value.expand_hash()?;
+            bytes += hash.heap_bytes().saturating_sub(value.plain_bytes());
+            Plain::Hash(Rc::new(hash))
+        } else {
+            let mut string = Vec::new();
+            Plain::String(value.expand_into(&mut string).then(|| string.into())?)
+        };
         let account = value.dictionary().hot_account();
         // There may be more threads than the bounds assume.
         while self.bytes + bytes > max_bytes || account.bytes() + bytes > account.max_bytes.load(Relaxed) {
-            let (address, bytes) = self.admitted.pop_front()?;
+            let Some((address, bytes)) = self.admitted.pop_front() else { return Some(plain) };
             self.bytes -= bytes;
             self.by_address.remove(&address);
         }
-        let mut plain = Vec::new();
-        if !value.expand_into(&mut plain) {
-            return None;
-        }
-        let plain: Rc<[u8]> = plain.into();
         account.bytes.fetch_add(bytes, Relaxed);
         let hot = HotValue {
             dictionary: Arc::downgrade(value.dictionary()),
             content: value.content().into(),
-            plain: Rc::clone(&plain),
+            plain_bytes: value.plain_bytes(),
+            plain: plain.clone(),
             account: Arc::clone(account),
             bytes,
         };
@@ -155,6 +169,17 @@ impl HotValues {
 impl CompressedValue<'_> {
     /// Records a client's read, and returns the string if this thread reads it often. Otherwise the caller must expand it.
     pub fn read_if_hot(self) -> Option<Rc<[u8]>> {
-        HOT_VALUES.with_borrow_mut(|values| values.read(self))
+        match HOT_VALUES.with_borrow_mut(|values| values.read(self))? {
+            Plain::String(string) => Some(string),
+            Plain::Hash(_) => None,
+        }
+    }
+
+    /// Records a client's read of a hash, and returns that; `None` if it is damaged.
+    pub(crate) fn read_hash(self) -> Option<Rc<Hash>> {
+        match HOT_VALUES.with_borrow_mut(|values| values.read(self)) {
+            Some(Plain::Hash(hash)) => Some(hash),
+            _ => self.expand_hash().map(Rc::new),
+        }
     }
 }

@@ -1,12 +1,12 @@
-//! Compression of strings, by Zstandard with a dictionary that the node trains on its own values.
+//! Compression of strings and small hashes, by Zstandard with a dictionary that the node trains on its own values.
 //!
-//! A string is compressed when it is written, and a read expands it without a change. Compressed values never leave the
-//! node: replies, snapshots, records and digests have plain bytes. So no compressed data from outside reaches the decoder.
+//! While the room is needed, a value is compressed when it is written. A read expands it without a change. Compressed values never leave
+//! the node: replies, RDB files, records and digests have plain bytes, and only its own restart file has the stored ones. So no
+//! compressed data from a client or a peer reaches the decoder.
 //!
-//! One dictionary is current. When it is replaced, a *sweep* converts the older strings, and each old dictionary is
+//! One dictionary is current. When it is replaced, a *sweep* converts the older values, and each old dictionary is
 //! freed with its last compressed value. The sweep goes before eviction, and a cache that becomes full waits for a needed
 //! training. So all that fitted into one node also fits into another, if its dictionary is as good.
-//! A restart keeps the dictionary.
 //!
 //! ```text
 //! codec       dictionaries, and the calls of Zstandard
@@ -15,18 +15,22 @@
 //! schedule    decides when to train
 //! status      the modes, and the statistics
 //! shared      the mode and the current dictionary of a keyspace
-//! control     trains in a thread, brings new dictionaries to the shards, and sweeps in place of eviction
-//! snapshot    carries dictionaries over a restart
+//! control     trains in a thread, and brings new dictionaries to the shards
+//! room        decides when the room is needed, and sweeps in place of eviction
+//! obstacles   estimates the memory that does not shrink, by its reason
+//! snapshot    carries dictionaries and compressed values over a restart
 //! values      the format of a compressed entry, and the compressed values of one database
 //! hot_values  each thread's cache of the values that it reads often
 //! compressor  decides for each write of one database whether to compress it
-//! sweep       converts the older strings of a database
+//! sweep       converts the older values of a database
 //! ```
 
 pub(crate) mod codec;
 pub(crate) mod compressor;
 pub(crate) mod control;
 mod hot_values;
+pub mod obstacles;
+mod room;
 mod sample;
 mod schedule;
 pub(crate) mod shared;
@@ -40,4 +44,4 @@ pub(crate) mod values;
 
 pub use self::status::{CompressionStats, Estimate, Mode, State};
 pub use self::training::train_and_check;
-pub use self::values::CompressedValue;
+pub use self::values::{CompressedValue, DetachedValue};

@@ -1,10 +1,11 @@
-//! Draws a sample of strings from the store, and predicts from it what a dictionary would save.
+//! Draws a sample of values from the store, and predicts from it what a dictionary would save.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use super::codec::{BLOCK_HEADER_BYTES, Encoder};
 use super::compressor::is_worthwhile;
+use super::sweep::plain_bytes;
 use super::training::Values;
 use crate::db::Db;
 use crate::entry;
@@ -24,13 +25,13 @@ const TESTED_PERIOD: usize = 5;
 /// Entries that are drawn under one hold of a lock, unless they have this many bytes before.
 const DRAWS_PER_STEP: usize = 16;
 const BYTES_PER_STEP: usize = 16 * 1024;
-/// Steps after which the sample ends, because the store has few strings.
+/// Steps after which the sample ends, because the store has few values.
 const STEPS_MAX: usize = 4096;
 /// Waits for a lock that one sample repeats. On a busy machine the holder may only lack a CPU, and a sample that ends for
 /// that reason leaves a full cache with a poor dictionary, or with none.
 const REPEATED_WAITS_MAX: usize = 10;
 
-/// Strings of different keys, which were drawn at random.
+/// Values of different keys, which were drawn at random.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     pub(super) training: Values,
@@ -42,7 +43,7 @@ pub(super) struct Sample {
     /// Entries of the store, and the number of draws from them.
     entries: u64,
     draws: u64,
-    /// Stored bytes of the drawn strings that may be compressed.
+    /// Stored bytes of the drawn values that may be compressed.
     drawn_bytes: u64,
 }
 
@@ -105,25 +106,25 @@ impl Sample {
         let table = &db.table;
         let mut bytes = 0;
         for _ in 0..DRAWS_PER_STEP {
+            if bytes >= BYTES_PER_STEP {
+                break;
+            }
             let Some(handle) = table.arena.sample(rng) else { continue };
             self.draws += 1;
-            let is_raw = entry::is_raw(table.arena.cell(handle));
-            let Some(string) = table.string(handle) else { continue };
-            if table.cold(handle).is_some()
-                || !db.compressor.may_sample(table.key(handle), string.len(), is_raw)
-            {
+            let mut buffer = Vec::new();
+            let Some(plain) = plain_bytes(table, handle, &mut buffer) else {
+                bytes += buffer.len();
+                continue;
+            };
+            let is_raw = entry::is_raw(table.arena.cell(handle)) && table.string(handle).is_some();
+            if !db.compressor.may_sample(table.key(handle), plain.len(), is_raw) {
                 continue;
             }
-            self.drawn_bytes += string.stored_bytes() as u64;
-            if self.keys.insert((number, table.key_hash(handle).hash))
-                && let Some(plain) = string.plain()
-            {
-                self.add(&plain);
-                bytes += plain.len();
-                if bytes >= BYTES_PER_STEP {
-                    break;
-                }
+            self.drawn_bytes += plain.len().saturating_sub(table.saved_bytes(handle)) as u64;
+            if self.keys.insert((number, table.key_hash(handle).hash)) {
+                self.add(plain);
             }
+            bytes += plain.len();
         }
     }
 
@@ -137,12 +138,12 @@ impl Sample {
         }
     }
 
-    /// The estimated bytes of all strings in the store that may be compressed, as they are stored now.
-    pub(super) fn string_bytes(&self) -> f64 {
+    /// The estimated bytes of all values in the store that may be compressed, as they are stored now.
+    pub(super) fn value_bytes(&self) -> f64 {
         self.drawn_bytes as f64 * self.entries as f64 / self.draws.max(1) as f64
     }
 
-    /// The part of [`Self::string_bytes`] that `new` would save, if it replaced `present`. It is negative for a loss.
+    /// The part of [`Self::value_bytes`] that `new` would save, if it replaced `present`. It is negative for a loss.
     pub(super) fn gain(&self, present: Option<&Encoder>, new: &Encoder) -> f64 {
         1.0 - self.tested_bytes(Some(new)) / self.tested_bytes(present).max(1.0)
     }

@@ -1,4 +1,4 @@
-//! Decides when to train, from the strings that were written since the last training.
+//! Decides when to train, from the values that were written since the last training.
 //!
 //! Amounts are measured in *fillings*: writes whose stored bytes add up to the used memory. The writes are divided into
 //! *windows* of an eighth of a filling. If a window differs much from the one before, the values have *drifted*.
@@ -14,7 +14,7 @@ const ROUTINE_PAUSE_MS: u64 = 60_000;
 /// Least time before a training for other values. It doubles with each drift that brings no better dictionary, up to the routine pause.
 const PAUSE_MIN_MS: u64 = 250;
 
-/// Sums over the written strings that may be compressed.
+/// Sums over the written values that may be compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(super) values: u64,
@@ -70,7 +70,7 @@ pub(super) enum Outcome {
     Adopted,
     /// The training has failed, or its dictionary is no better.
     Rejected,
-    TooFewStrings,
+    TooFewValues,
 }
 
 /// The state of the decision; see the module.
@@ -88,7 +88,7 @@ pub(super) struct Schedule {
     has_follow_up: bool,
     /// Drifts in a row that brought no better dictionary.
     false_drifts: u32,
-    /// The used memory above which a training that had too few strings is repeated.
+    /// The used memory above which a training that had too few values is repeated.
     retry_bytes: Option<u64>,
 }
 
@@ -131,9 +131,14 @@ impl Schedule {
     }
 
     /// Asks for another training when the memory has grown by a window from `used_bytes`. The last one found too few
-    /// strings, but clients may have written enough while it ran.
+    /// values, but clients may have written enough while it ran.
     pub(super) fn retry_after_growth(&mut self, used_bytes: u64) {
         self.retry_bytes = Some(used_bytes + used_bytes / WINDOWS);
+    }
+
+    /// Asks for another training, because the writes since the last one were not counted.
+    pub(super) fn assume_drift(&mut self) {
+        self.has_drifted = true;
     }
 
     /// Begins with the dictionary of an earlier process, so that only later changes of the values cause a training.
@@ -150,7 +155,7 @@ impl Schedule {
                 Outcome::Adopted => None,
                 Outcome::Rejected => self.last_window,
                 // Any window differs from an empty one.
-                Outcome::TooFewStrings => Some(Written::default()),
+                Outcome::TooFewValues => Some(Written::default()),
             },
             has_follow_up: is_adopted || self.has_drifted,
             false_drifts: match (is_adopted, self.has_drifted) {

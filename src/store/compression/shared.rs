@@ -3,7 +3,7 @@
 //! Each shard has a copy of the [`Setting`], which it renews under its own lock. The lock of the state comes after those of the
 //! shards, and the turn to train before them.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use tracing::warn;
@@ -28,6 +28,12 @@ pub(crate) struct Compression {
     /// Whether the cache has become full, and has not had much free memory since. Writers then wait for no training
     /// and no sweep.
     pub(super) is_evicting: AtomicBool,
+    /// Whether the mode is [`Mode::Auto`], and the room is not needed.
+    pub(super) is_dormant: AtomicBool,
+    /// Whether the edited hashes were too few to avoid a refusal. Each tick clears it.
+    pub(super) is_exhausted: AtomicBool,
+    /// What is left of the excess that a lower limit has caused. The sweep has time for it, because it does not grow.
+    pub(super) lowered_bytes: AtomicI64,
     /// Whether the thread "larder-train" runs.
     pub(super) has_trainer: AtomicBool,
     /// Held during a training.
@@ -51,8 +57,14 @@ pub(super) struct SharedState {
     pub(super) is_tainted: bool,
     /// Changes with the keys that have `COMPRESS no`; 0 without such a rule.
     pub(super) rules_checksum: u64,
+    /// The same for the dictionary of a restart file, during its load.
+    pub(super) restored_checksum: Option<u64>,
     /// The compressed values of all shards.
     pub(super) totals: Totals,
+    /// See [`CompressionStats::lacking_bytes`](super::CompressionStats::lacking_bytes).
+    pub(super) lacking_bytes: usize,
+    /// The Unix time since which the room is needed, if it is.
+    pub(super) needed_since_ms: Option<u64>,
     pub(super) trainings: u64,
     pub(super) failed_trainings: u64,
     /// Unix time of the last tick.
@@ -60,6 +72,13 @@ pub(super) struct SharedState {
 }
 
 impl SharedState {
+    /// Asks for another dictionary, because the present one and its sample may have pieces of exempt values.
+    pub(super) fn taint(&mut self) {
+        self.epoch += 1;
+        self.is_tainted = self.setting.encoder.is_some();
+        self.schedule = Schedule::default();
+    }
+
     pub(super) fn count_failure(&mut self, reason: &dyn std::fmt::Display) {
         self.failed_trainings += 1;
         let effect = if self.setting.encoder.is_some() { "keep their dictionary" } else { "stay plain" };
@@ -79,6 +98,7 @@ pub(crate) struct ShardCompression {
     pub(crate) setting: Setting,
     /// The compressed values that the keyspace's totals contain.
     pub(super) published: Totals,
+    pub(super) published_lacking_bytes: usize,
 }
 
 impl Compression {
@@ -108,7 +128,12 @@ impl Compression {
 
     /// Changes when a dictionary comes or goes, and again at the end of its sweep. The sizes of entries change in between.
     pub(crate) fn generation(&self) -> u64 {
-        2 * self.version.load(Ordering::Relaxed) + u64::from(self.is_sweeping())
+        let setting = &self.state.lock().setting;
+        if setting.is_active && setting.is_watching {
+            2 * setting.version + u64::from(self.is_sweeping())
+        } else {
+            0
+        }
     }
 
     pub(super) fn change_setting(
@@ -118,7 +143,10 @@ impl Compression {
         encoder: Option<Arc<Encoder>>,
     ) {
         let version = state.setting.version + 1;
-        state.setting = Setting { version, is_watching, encoder, takes_all: state.mode == Mode::Always };
+        let is_active = state.mode != Mode::Auto || state.needed_since_ms.is_some();
+        self.is_dormant.store(!is_active, Ordering::Relaxed);
+        state.setting =
+            Setting { version, is_watching, is_active, encoder, takes_all: state.mode == Mode::Always };
         self.version.store(version, Ordering::Release);
     }
 
@@ -127,9 +155,8 @@ impl Compression {
         state.epoch += 1;
         state.is_tainted = false;
         state.schedule = Schedule::default();
-        if state.setting.is_watching {
-            self.change_setting(state, false, None);
-        }
+        state.needed_since_ms = None;
+        self.change_setting(state, false, None);
     }
 
     /// Loads a dictionary under a free number. `None` if it is invalid, or the keyspace already has the maximum number of them.
@@ -159,9 +186,7 @@ impl Compression {
         let mut state = self.state.lock();
         if state.rules_checksum != checksum {
             state.rules_checksum = checksum;
-            state.epoch += 1;
-            state.is_tainted = state.setting.encoder.is_some();
-            state.schedule = Schedule::default();
+            state.taint();
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Carries dictionaries over a restart, as auxiliary fields of the snapshot, which Redis ignores.
+//! Carries dictionaries and compressed values over a restart, in the restart file. The load copies the stored bytes, so the same keys fit again.
 //!
-//! The next process goes on with the current dictionary, because a new one may be worse by chance, and then not all keys
-//! would fit. The records of the flash tier may need older ones, too. The keys in a snapshot are plain and need none.
+//! A value is the payload of its entry (`values.rs`), always with its content. Each dictionary is an auxiliary field:
 //!
 //! ```text
 //! 0      the number of the dictionary
 //! 1–8    the plain bytes of the keyspace if the next process may compress with it, and else 0
-//! 9–16   the checksum of the rules under which it was trained
+//! 9–16   the checksum of the rules under which it was trained, or another number if it is tainted
 //! 17–24  the memory of the threads' contexts
 //! 25–    its content
 //! ```
 //! All numbers are little-endian.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use tracing::{info, warn};
+use tracing::info;
 
-use super::codec::Dictionary;
+use super::codec::{BLOCK_HEADER_BYTES, Dictionary, Encoder};
 use super::status::Mode;
 use super::training::DICTIONARY_BYTES;
+use super::values::{DICTIONARIES_MAX, DetachedValue, Head};
 use crate::keyspace::Keyspace;
 
 /// The name of each auxiliary field with a dictionary.
@@ -62,67 +62,93 @@ impl<'a> Field<'a> {
     }
 }
 
-/// A dictionary that was loaded from a snapshot.
-#[derive(Debug)]
-pub struct RestoredDictionary {
-    /// The number by which the stubs of the snapshot name it.
-    pub(crate) saved_number: u8,
-    pub(crate) dictionary: Arc<Dictionary>,
+/// The dictionaries of a restart file, by their numbers in it.
+#[derive(Clone, Debug, Default)]
+pub struct Dictionaries([Option<Arc<Dictionary>>; DICTIONARIES_MAX]);
+
+impl Dictionaries {
+    pub(crate) fn get(&self, number: u8) -> Option<&Arc<Dictionary>> {
+        self.0.get(usize::from(number))?.as_ref()
+    }
+
+    /// The value for which the file has this payload; `None` if that is invalid, or its dictionary is missing.
+    pub fn value<'a>(&'a self, payload: &'a [u8]) -> Option<DetachedValue<'a>> {
+        if payload.len() < BLOCK_HEADER_BYTES {
+            return None;
+        }
+        let (head, content) = Head::decode(payload);
+        let dictionary =
+            self.get(head.dictionary).filter(|_| !head.is_object && content.len() <= head.plain_bytes)?;
+        Some(DetachedValue { head: Head { dictionary: dictionary.number, ..head }, content, dictionary })
+    }
+
+    /// Loads the value of a [`DICTIONARY_FIELD`], unless it is known. Without a `keyspace`, its values can only be expanded. The caller
+    /// must hold no lock.
+    pub fn add(&mut self, value: &[u8], keyspace: Option<&Keyspace>) {
+        let Some(field) = Field::decode(value) else { return };
+        let Some(place @ None) = self.0.get_mut(usize::from(field.number)) else { return };
+        *place = match keyspace {
+            Some(keyspace) => keyspace.restore_dictionary(field),
+            None => Encoder::new(field.content, field.number, &Arc::default(), 0)
+                .map(|encoder| encoder.dictionary),
+        };
+    }
 }
 
 impl Keyspace {
-    /// The value of a [`DICTIONARY_FIELD`] for the current dictionary, and for each one that the stubs of a closed flash tier
-    /// need. They have pieces of deleted values, so they are only for this server's next process. The caller must hold no lock.
-    pub fn dictionary_fields(&self) -> Vec<Vec<u8>> {
-        let of_stubs = self.dictionaries_of_stubs();
-        let mut fields: Vec<_> = of_stubs
-            .iter()
-            .map(|held| Field { number: held.number, content: &held.content[..], ..Field::default() })
-            .collect();
+    /// All dictionaries, and the value of a [`DICTIONARY_FIELD`] for each. They have pieces of deleted values, so they are only for this
+    /// server's next process. The caller must hold no lock.
+    pub fn saved_dictionaries(&self) -> (Dictionaries, Vec<Vec<u8>>) {
+        // The values of a later dictionary would be saved plain, so a training that is under way ends first.
+        let _turn = self.compression.turn.lock();
         let plain_bytes = self.plain_bytes();
         let state = self.compression.state.lock();
-        // A tainted dictionary, and one for tests, may have pieces of secrets.
-        let current =
-            state.setting.encoder.as_deref().filter(|_| !state.is_tainted && state.mode != Mode::Always);
-        if let Some(encoder) = current {
-            let number = encoder.dictionary.number;
-            fields.retain(|field| field.number != number);
-            fields.push(Field {
-                number,
-                plain_bytes,
-                rules_checksum: state.rules_checksum,
-                context_bytes: encoder.context_bytes as u64,
-                content: &encoder.dictionary.content[..],
-            });
+        let dictionaries = Dictionaries(state.dictionaries.each_ref().map(Weak::upgrade));
+        let current = state.setting.encoder.as_deref().filter(|_| state.mode != Mode::Always);
+        let mut fields = Vec::new();
+        for dictionary in dictionaries.0.iter().flatten() {
+            let mut field =
+                Field { number: dictionary.number, content: &dictionary.content, ..Field::default() };
+            if let Some(encoder) = current.filter(|encoder| encoder.dictionary.number == field.number) {
+                field.plain_bytes = plain_bytes;
+                field.rules_checksum = state.rules_checksum ^ u64::from(state.is_tainted);
+                field.context_bytes = encoder.context_bytes as u64;
+            }
+            fields.push(field.encode());
         }
-        fields.into_iter().map(Field::encode).collect()
+        (dictionaries, fields)
     }
 
-    /// Loads the value of a [`DICTIONARY_FIELD`]. The dictionary becomes the current one if it was that before, the rules with
-    /// `COMPRESS no` are the same, and the mode compresses as much data as the snapshot has. `None` if the value is invalid, or
-    /// the keyspace already has the maximum number of dictionaries. The caller must hold no lock.
-    pub fn restore_dictionary(&self, value: &[u8]) -> Option<RestoredDictionary> {
+    /// Loads a dictionary, which becomes the current one if it was that before. `None` if it is invalid, or the keyspace already has
+    /// the maximum number of dictionaries.
+    fn restore_dictionary(&self, field: Field<'_>) -> Option<Arc<Dictionary>> {
         let mut state = self.compression.state.lock();
-        let loaded = Field::decode(value).and_then(|field| {
-            let context_bytes = field.context_bytes.min((CONTEXT_BYTES_MAX * self.context_count()) as u64);
-            Some((field, self.compression.load(&mut state, field.content, context_bytes as usize)?))
-        });
-        let Some((field, encoder)) = loaded else {
-            warn!("cannot load a dictionary of the snapshot; compression trains a new one when it needs it");
-            return None;
-        };
+        let context_bytes = field.context_bytes.min((CONTEXT_BYTES_MAX * self.context_count()) as u64);
+        let encoder = self.compression.load(&mut state, field.content, context_bytes as usize)?;
         let dictionary = Arc::clone(&encoder.dictionary);
-        if state.setting.encoder.is_none()
-            && state.rules_checksum == field.rules_checksum
-            && self.may_train_with(&state, field.plain_bytes)
+        if field.plain_bytes > 0
+            && state.setting.encoder.is_none()
+            && matches!(state.mode, Mode::Auto | Mode::Yes)
         {
-            self.adopt(&mut state, encoder);
             let now_ms = state.now_ms;
+            state.needed_since_ms = (!self.is_roomy(field.plain_bytes)).then_some(now_ms);
+            self.adopt(&mut state, encoder);
             state.schedule.resume(now_ms);
+            state.restored_checksum = Some(field.rules_checksum);
             drop(state);
             self.visit_all_shards();
-            info!("compression goes on with the dictionary of the snapshot");
+            info!("compression goes on with the dictionary of the restart file");
         }
-        Some(RestoredDictionary { saved_number: field.number, dictionary })
+        Some(dictionary)
+    }
+
+    /// Ends the load of a restart file. A sweep converts the values of older dictionaries, and other rules cause a training.
+    pub fn end_restore(&self) {
+        let mut state = self.compression.state.lock();
+        let Some(checksum) = state.restored_checksum.take() else { return };
+        if checksum != state.rules_checksum {
+            state.taint();
+        }
+        self.renew_setting(&mut state);
     }
 }

@@ -1,16 +1,16 @@
 //! The mode of compression, and its reports.
 
-/// When strings are compressed.
+/// When values are compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// New strings stay plain. Compressed ones are not expanded.
+    /// New values stay plain. Compressed ones are not expanded.
     #[default]
     No,
-    /// From the time at which half of the limit is used.
+    /// While the room is needed. The first dictionary is trained when half of the limit is used.
     Auto,
-    /// From the time at which there are enough strings for a dictionary.
+    /// From the time at which there are enough values for a dictionary.
     Yes,
-    /// For tests: every string is compressed, even if it grows, and each tick makes another dictionary.
+    /// For tests: every string and hash is compressed, even if it grows, and each tick makes another dictionary.
     Always,
 }
 
@@ -22,6 +22,8 @@ pub enum State {
     /// There is no dictionary, because the cache has much room or its values do not shrink.
     Waiting,
     Training,
+    /// There is a dictionary, but the cache does not need the room yet.
+    Ready,
     Sweeping,
     On,
 }
@@ -33,6 +35,7 @@ impl State {
             Self::Off => "off",
             Self::Waiting => "waiting",
             Self::Training => "training",
+            Self::Ready => "ready",
             Self::Sweeping => "sweeping",
             Self::On => "on",
         }
@@ -43,12 +46,14 @@ impl State {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompressionStats {
     pub state: State,
-    /// Number of the strings that are compressed now.
+    /// Number of the values that are compressed now.
     pub values: u64,
     /// Their length.
     pub plain_bytes: u64,
     /// Their compressed length.
     pub stored_bytes: u64,
+    /// The memory for which the sweep waits, to expand exempt values and to convert those of an older dictionary.
+    pub lacking_bytes: u64,
     pub dictionaries: u64,
     /// Memory of the dictionaries and of the threads' contexts. It is a part of the used memory.
     pub dictionary_bytes: u64,
@@ -62,7 +67,7 @@ pub struct CompressionStats {
 }
 
 impl CompressionStats {
-    /// The memory that the strings would take in addition if they were plain.
+    /// The memory that the values would take in addition if they were plain.
     pub fn saved_bytes(&self) -> u64 {
         self.plain_bytes.saturating_sub(self.stored_bytes)
     }

@@ -1,22 +1,67 @@
-//! The sweep: converts the strings of a database that are plain or have an older dictionary, in bounded slices.
+//! The sweep: converts the values of a database that are plain or have an older dictionary, in bounded slices.
 //!
 //! It goes through the slabs of the arena in order, so that these become free one after the other. A conversion changes
 //! only the form of an entry. Observers do not see it, and the entry keeps its place in the eviction queue.
+//!
+//! Edited hashes are plain. While there are some, a sweep begins whenever a part of the memory has been written. As in the CLOCK
+//! algorithm, it spares a hash that was edited since the last one, and compresses the others. Edits that add memory run its slices.
 //!
 //! A sweep also evicts damaged compressed values, after a reader has found one.
 
 use std::sync::atomic::Ordering;
 
-use super::compressor::SweepCursor;
+use super::codec::PLAIN_BYTES_MAX;
+use super::compressor::{SweepBacklog, SweepCursor, SweepScope};
+use crate::db::Db;
 use crate::db::compress::NewCompressedValue;
-use crate::db::{Db, StoredString};
 use crate::entry;
+use crate::key::Key;
 use crate::memory::arena::Handle;
+use crate::table::EntryTable;
+use crate::value::hash::{Hash, HashRef};
+use crate::value::{ValueRef, rdb};
 
 /// Plain bytes after which a slice ends. They take about 40 µs.
 const SLICE_BYTES: usize = 4096;
 /// An entry that needs no conversion counts as this many bytes.
 const VISIT_BYTES: usize = 16;
+/// The part of a database's memory that is written between two sweeps of its hashes. Up to twice as much is in edited hashes.
+const TURNOVER_SHARE: usize = 16;
+/// The bytes that are swept for each byte of growth.
+const PACE: usize = 4;
+
+/// The plain bytes of an entry's string or hash. `None` if it has another type, is too long, is on the disk or is damaged.
+pub(super) fn plain_bytes<'a>(
+    table: &'a EntryTable,
+    handle: Handle,
+    buffer: &'a mut Vec<u8>,
+) -> Option<&'a [u8]> {
+    if let Some(compressed) = table.compressed(handle) {
+        return compressed.expand_into(buffer).then_some(buffer);
+    }
+    match table.collection(handle) {
+        Some(ValueRef::Hash(hash)) => hash.flatten(PLAIN_BYTES_MAX, buffer).then_some(buffer),
+        _ if table.cold(handle).is_some() => None,
+        _ => table.string(handle)?.plain_in(buffer),
+    }
+}
+
+impl Db {
+    /// Sweeps in proportion to the memory that edits of hashes have added. Any entry may move.
+    #[inline]
+    pub fn sweep_after_edit(&mut self) {
+        if self.compressor.owed_bytes * PACE >= SLICE_BYTES {
+            Sweeper::new(self).pay();
+        }
+    }
+
+    /// Compresses a hash that has just been edited, because there is no room to leave it plain. Its entry may move.
+    pub fn compress_edited(&mut self, key: &Key<'_>) {
+        if let Some(handle) = self.table.peek(key) {
+            Sweeper::new(self).convert(handle, SweepCursor::default());
+        }
+    }
+}
 
 /// Sweeps a database.
 pub(crate) struct Sweeper<'a> {
@@ -31,29 +76,74 @@ impl<'a> Sweeper<'a> {
     /// Begins a sweep, in place of one that is under way.
     pub(super) fn restart(&mut self) {
         let verifies = self.db.compressor.sweep.is_some_and(|cursor| cursor.verifies);
-        self.db.compressor.sweep = Some(SweepCursor { verifies, ..SweepCursor::default() });
+        self.begin(SweepCursor { verifies, ..SweepCursor::default() });
+    }
+
+    fn begin(&mut self, cursor: SweepCursor) {
+        let compressor = &mut self.db.compressor;
+        let lacking_bytes =
+            if cursor.scope == SweepScope::All { 0 } else { compressor.backlog.lacking_bytes };
+        compressor.backlog = SweepBacklog { lacking_bytes, ..SweepBacklog::default() };
+        compressor.sweep = Some(cursor);
+    }
+
+    /// Begins a sweep that spares no hash, if enough of them are plain. Returns whether it has.
+    pub(super) fn hurry(&mut self) -> bool {
+        let compressor = &self.db.compressor;
+        let has_work = match compressor.sweep {
+            Some(cursor) => cursor.scope == SweepScope::IdleHashes,
+            None => compressor.backlog.edited_bytes > self.db.used_bytes() / TURNOVER_SHARE.pow(2),
+        };
+        let is_worthwhile = has_work && compressor.is_on();
+        if is_worthwhile {
+            self.restart();
+        }
+        is_worthwhile
+    }
+
+    #[inline(never)]
+    fn pay(&mut self) {
+        let owed_bytes = std::mem::take(&mut self.db.compressor.owed_bytes).min(PLAIN_BYTES_MAX);
+        let mut bytes = 0;
+        // Only maintenance knows whether there is room to grow.
+        while bytes < owed_bytes * PACE && self.slice_counting(false, &mut bytes) {}
+    }
+
+    fn begin_if_due(&mut self) {
+        let SweepBacklog { edited_bytes, added_bytes, futile_bytes, .. } = self.db.compressor.backlog;
+        if std::mem::take(self.db.table.compressed_values.has_unreadable.get_mut()) {
+            self.begin(SweepCursor { verifies: true, ..SweepCursor::default() });
+        } else if edited_bytes > 0
+            && added_bytes > self.db.used_bytes() / TURNOVER_SHARE + futile_bytes / PACE
+            && self.db.compressor.is_on()
+        {
+            self.begin(SweepCursor { scope: SweepScope::IdleHashes, ..SweepCursor::default() });
+        }
     }
 
     /// Runs one slice, if there is work. Compressed values are kept unless `may_grow` or they become shorter.
     /// Returns whether work remains.
     pub(super) fn slice(&mut self, may_grow: bool) -> bool {
-        if self.db.compressor.sweep.is_none()
-            && std::mem::take(self.db.table.compressed_values.has_unreadable.get_mut())
-        {
-            self.db.compressor.sweep = Some(SweepCursor { verifies: true, ..SweepCursor::default() });
+        self.slice_counting(may_grow, &mut 0)
+    }
+
+    /// As [`Self::slice`], and adds its work to `bytes`.
+    fn slice_counting(&mut self, may_grow: bool, bytes: &mut usize) -> bool {
+        if self.db.compressor.sweep.is_none() {
+            self.begin_if_due();
         }
         let Some(mut cursor) = self.db.compressor.sweep.take() else { return false };
         cursor.may_grow = may_grow;
-        let mut bytes = 0;
-        while bytes < SLICE_BYTES {
+        let end_bytes = *bytes + SLICE_BYTES;
+        while *bytes < end_bytes {
             if cursor.slab >= self.db.table.arena.slab_count() {
                 return self.db.table.compressed_values.has_unreadable.load(Ordering::Relaxed);
             }
             let next = self.db.table.arena.used_cells(cursor.slab, cursor.cell).next();
-            bytes += VISIT_BYTES;
+            *bytes += VISIT_BYTES;
             if let Some(handle) = next {
                 cursor.cell = handle.cell() + 1;
-                bytes += self.convert(handle, cursor.verifies, may_grow);
+                *bytes += self.convert(handle, cursor);
             } else {
                 cursor = SweepCursor { slab: cursor.slab + 1, cell: 0, ..cursor };
             }
@@ -65,54 +155,97 @@ impl<'a> Sweeper<'a> {
     /// Converts an entry that defragmentation has moved, because the sweep may have passed its new slab. Returns the plain
     /// bytes that this has processed.
     pub(crate) fn follow_move(&mut self, handle: Handle) -> usize {
-        self.db.compressor.sweep.map_or(0, |cursor| self.convert(handle, cursor.verifies, cursor.may_grow))
+        let cursor = self.db.compressor.sweep.filter(|cursor| cursor.scope == SweepScope::All);
+        cursor.map_or(0, |cursor| self.convert(handle, cursor))
     }
 
     /// Gives an entry the form that a write would give it now. Returns the plain bytes that this has processed.
-    fn convert(&mut self, handle: Handle, verifies: bool, may_grow: bool) -> usize {
-        let Db { table, compressor, .. } = &mut *self.db;
-        let Some(string) = table.string(handle) else { return 0 };
-        let cell = table.arena.cell(handle);
-        let key = table.key(handle);
-        // A stale entry ends soon, and a write would make it fresh.
-        let is_stale = entry::is_marked_stale(cell);
-        let is_outdated = match (string, compressor.encoder()) {
-            (_, None) | (StoredString::Cold(_), _) => false,
-            (StoredString::Compressed(compressed), Some(encoder)) => {
-                compressed.share().dictionary != encoder.dictionary.number || compressor.is_exempt(key)
+    fn convert(&mut self, handle: Handle, cursor: SweepCursor) -> usize {
+        let table = &self.db.table;
+        match table.collection(handle) {
+            Some(ValueRef::Hash(hash)) => {
+                // A replica or a snapshot may be in the middle of a table, which must stay the same object until then.
+                let is_in_use = matches!(hash, HashRef::Table(fields) if fields.dirty_elements.is_tracked())
+                    || self.db.observers.has_open_slot()
+                        && table.object_value(handle).is_some_and(rdb::needs_parts);
+                let is_edited = entry::is_raw(table.arena.cell(handle));
+                if is_in_use || is_edited && cursor.scope == SweepScope::IdleHashes {
+                    self.db.compressor.backlog.edited_bytes += table.footprint(handle);
+                    entry::clear_raw(self.db.table.arena.cell_mut(handle));
+                    return 0;
+                }
+                self.compress(handle, true)
             }
-            (StoredString::Inline(_) | StoredString::Shared(_), Some(_)) => true,
-        };
-        let is_compressed = matches!(string, StoredString::Compressed(_));
-        if (is_stale || !is_outdated) && !(verifies && is_compressed) {
+            Some(_) => 0,
+            None if cursor.scope == SweepScope::IdleHashes => 0,
+            None if table.compressed(handle).is_some() => self.renew(handle, cursor),
+            None => self.compress(handle, false),
+        }
+    }
+
+    /// Compresses a plain entry, if it shrinks.
+    fn compress(&mut self, handle: Handle, is_hash: bool) -> usize {
+        let Db { table, compressor, .. } = &mut *self.db;
+        let cell = table.arena.cell(handle);
+        // A stale entry ends soon, and a write would make it fresh.
+        if !compressor.is_on() || entry::is_marked_stale(cell) {
             return 0;
         }
-        let Some(plain) = string.plain() else {
+        let mut buffer = Vec::new();
+        let plain = plain_bytes(table, handle, &mut buffer);
+        let candidate = plain
+            .and_then(|plain| compressor.candidate(table.key(handle), plain, !is_hash && entry::is_raw(cell)))
+            .filter(|candidate| !compressor.skips(*candidate));
+        let plain_bytes = candidate.and(plain).map_or(0, <[u8]>::len);
+        match candidate.and_then(|candidate| compressor.compress(candidate)) {
+            // If the arena is full, the entry stays as it is.
+            Some(block) => {
+                _ = self.db.convert_to_compressed(handle, NewCompressedValue { block, plain_bytes, is_hash })
+            }
+            None => compressor.backlog.futile_bytes += buffer.len(),
+        }
+        plain_bytes.max(buffer.len())
+    }
+
+    /// Converts a compressed entry if it has an older dictionary, or has become exempt.
+    fn renew(&mut self, handle: Handle, cursor: SweepCursor) -> usize {
+        let Db { table, compressor, .. } = &mut *self.db;
+        let Some(compressed) = table.compressed(handle) else { return 0 };
+        let key = table.key(handle);
+        let is_hash = compressed.is_hash;
+        let is_exempt = compressor.is_exempt(key);
+        let is_outdated = !entry::is_marked_stale(table.arena.cell(handle))
+            && compressor.encoder().is_some_and(|encoder| {
+                is_exempt || compressed.share().dictionary != encoder.dictionary.number
+            });
+        if !is_outdated && !cursor.verifies {
+            return 0;
+        }
+        let mut plain = Vec::new();
+        if !compressed.expand_into(&mut plain)
+            || cursor.verifies && is_hash && Hash::from_flat(&plain).is_none()
+        {
             self.db.evict_unreadable(handle);
             return SLICE_BYTES;
-        };
-        let length = plain.len();
-        if is_stale || !is_outdated {
-            return length;
         }
-        let candidate = compressor.candidate(key, &plain, entry::is_raw(cell));
-        if !is_compressed && candidate.is_none_or(|candidate| compressor.skips(candidate)) {
-            return 0;
+        let plain_bytes = plain.len();
+        if !is_outdated {
+            return plain_bytes;
         }
-        let block = candidate.and_then(|candidate| compressor.compress(candidate));
-        let new_bytes = block.as_ref().map_or(length, |block| block.content().len());
-        let is_allowed = !is_compressed || may_grow || new_bytes < string.stored_bytes();
+        let block =
+            compressor.candidate(key, &plain, false).and_then(|candidate| compressor.compress(candidate));
+        let new_bytes = block.as_ref().map_or(plain_bytes, |block| block.content().len());
+        let growth_bytes = new_bytes.saturating_sub(compressed.content().len());
         // If the arena is full, the entry stays as it is.
-        match block {
-            Some(block) if is_allowed => {
-                _ = self.db.convert_to_compressed(handle, NewCompressedValue { block, plain_bytes: length })
-            }
-            None if is_allowed && is_compressed => {
-                let plain = plain.into_owned();
-                _ = self.db.convert_to_plain(handle, &plain, false);
-            }
-            _ => {}
+        if growth_bytes > 0 && !cursor.may_grow {
+            compressor.backlog.lacking_bytes += growth_bytes;
+        } else if let Some(block) = block {
+            _ = self.db.convert_to_compressed(handle, NewCompressedValue { block, plain_bytes, is_hash });
+        } else if !is_hash {
+            _ = self.db.convert_to_plain(handle, &plain, false);
+        } else if let Some(hash) = Hash::from_flat(&plain) {
+            _ = self.db.convert_to_hash(handle, hash);
         }
-        length
+        plain_bytes
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::codec::{Encoder, PLAIN_BYTES_MAX};
 use super::sample::{Sample, TRAINING_BYTES};
+use super::snapshot::Dictionaries;
 use super::training::{DICTIONARY_BYTES, train};
 use super::{Mode, State};
 use crate::db::ExpiryUpdate;
@@ -197,14 +198,14 @@ fn a_write_that_cannot_wait_evicts_nothing_during_a_training() {
 }
 
 #[test]
-fn a_saved_dictionary_is_adopted_only_if_the_mode_and_the_rules_allow_it() {
+fn a_saved_dictionary_is_used_if_the_room_is_needed_and_renewed_if_the_rules_differ() {
     const RULE: &str = "secret: COMPRESS no";
     const OTHER_RULE: &str = "s: COMPRESS no";
     let saved = cache(Policy::AllkeysLru);
     set_rules(&saved, RULE);
     import(&saved, "s:", 15_000, session);
     maintain(&saved);
-    let fields = saved.dictionary_fields();
+    let fields = saved.saved_dictionaries().1;
     assert_eq!(fields.len(), 1);
     for (mode, limit_bytes, rule, is_adopted) in [
         (Mode::Auto, LIMIT_BYTES, RULE, true),
@@ -212,19 +213,19 @@ fn a_saved_dictionary_is_adopted_only_if_the_mode_and_the_rules_allow_it() {
         (Mode::No, LIMIT_BYTES, RULE, false),
         (Mode::Auto, 0, RULE, false),
         (Mode::Auto, 8 * LIMIT_BYTES, RULE, false),
-        (Mode::Auto, LIMIT_BYTES, OTHER_RULE, false),
+        (Mode::Auto, LIMIT_BYTES, OTHER_RULE, true),
     ] {
         let keyspace = keyspace(1, Policy::AllkeysLru, 1);
         keyspace.set_limit_bytes(limit_bytes);
         keyspace.set_compression(mode);
         set_rules(&keyspace, rule);
-        assert!(keyspace.restore_dictionary(&fields[0]).is_some());
+        Dictionaries::default().add(&fields[0], Some(&keyspace));
+        keyspace.end_restore();
+        assert_eq!(keyspace.compression.state.lock().is_tainted, rule != RULE);
         import(&keyspace, "t:", 1, session);
         assert_eq!(is_compressed(&keyspace, "t:0"), is_adopted, "{mode:?}, {limit_bytes} bytes, {rule}");
         assert_eq!(get(&keyspace, "t:0"), Some(session(0)));
     }
-    set_rules(&saved, OTHER_RULE);
-    assert!(saved.dictionary_fields().is_empty(), "the dictionary has pieces of exempt keys");
 }
 
 #[test]
@@ -233,9 +234,11 @@ fn a_damaged_dictionary_changes_no_value() {
     const DAMAGED_BYTES: usize = 200;
     let saved = cache(Policy::AllkeysLru);
     import(&saved, "s:", 15_000, session);
-    let field = saved.dictionary_fields().remove(0);
-    assert!(saved.restore_dictionary(&field[..10]).is_none());
-    assert!(saved.restore_dictionary(&[&field[..], &[0; DICTIONARY_BYTES]].concat()).is_none());
+    let field = saved.saved_dictionaries().1.remove(0);
+    let mut dictionaries = Dictionaries::default();
+    dictionaries.add(&field[..10], Some(&saved));
+    dictionaries.add(&[&field[..], &[0; DICTIONARY_BYTES]].concat(), Some(&saved));
+    assert!(dictionaries.get(field[0]).is_none());
     let encoder = saved.compression.state.lock().setting.encoder.clone().expect("there is a dictionary");
     let plain = session(0);
     for at in 0..DAMAGED_BYTES {

@@ -1,12 +1,13 @@
-//! Makes a dictionary from a sample of strings, with Zstandard's fastCover.
+//! Makes a dictionary from a sample of values, with Zstandard's fastCover.
 //!
 //! A dictionary consists of pieces of the sample. A client that can measure the size of its own values could therefore test guesses
-//! at the secrets of others. So all bytes that only a few values of the sample have are erased.
+//! at the secrets of others. So only *stretches* of bytes stay that several values of the sample have as a whole.
 
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 
 use ahash::RandomState;
-use hashbrown::HashTable;
 use zstd_safe::zstd_sys::{self, ZDICT_fastCover_params_t, ZDICT_params_t};
 
 use super::codec::{Encoder, LEVEL, PLAIN_BYTES_MAX};
@@ -15,8 +16,10 @@ use super::codec::{Encoder, LEVEL, PLAIN_BYTES_MAX};
 pub(super) const DICTIONARY_BYTES: usize = 64 * 1024;
 /// The length of the runs of bytes that training counts.
 const RUN_BYTES: usize = 8;
-/// A run stays in the dictionary if this many values have it.
-const SHARING_VALUES_MIN: u8 = 4;
+/// A stretch stays in the dictionary if this many values have it.
+const SHARING_VALUES_MIN: usize = 4;
+/// The work of one search for a stretch, in compared bytes. With very repetitive values, it may then find a shorter one.
+const COMPARED_BYTES_MAX: usize = 64 * 1024;
 /// With fewer values, few runs would stay.
 pub(super) const VALUES_MIN: usize = 16;
 /// The hash by which fastCover counts runs has a value for each this many bytes of the sample. Each takes ten bytes, and
@@ -26,7 +29,7 @@ const HASH_BITS_MIN: u32 = 15;
 /// fastCover tries one length of pieces more than this, from 50 to 2,000 bytes.
 const LENGTH_STEPS: u32 = 4;
 /// The place of a dictionary's ID. Without one, Zstandard frames have none either.
-const ID: std::ops::Range<usize> = 4..8;
+const ID: Range<usize> = 4..8;
 
 /// Strings in one buffer.
 #[derive(Debug, Default)]
@@ -61,14 +64,14 @@ impl Values {
     }
 }
 
-/// Returns a dictionary for such values. It takes about 0.15 s and 2 MB for a megabyte of them.
+/// Returns a dictionary for such values. It takes about 0.2 s and 5 MB for a megabyte of them.
 ///
 /// # Errors
 /// Zstandard's reason.
 pub(super) fn train(values: &Values) -> Result<Vec<u8>, &'static str> {
     let (mut dictionary, header_bytes) = run_fast_cover(values)?;
     dictionary[ID].fill(0);
-    erase_rare_bytes(&mut dictionary[header_bytes..], values);
+    keep_shared_stretches(&mut dictionary[header_bytes..], values);
     Ok(dictionary)
 }
 
@@ -119,47 +122,86 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
     Ok((dictionary, header_bytes))
 }
 
-/// The values that have a run.
-#[derive(Clone, Copy, Default)]
-struct Sharers {
-    count: u8,
-    /// The number of the last one, from 1.
-    last: u32,
+/// Finds the places at which the sample has the runs of a dictionary.
+struct RunIndex<'a> {
+    sample: &'a [u8],
+    /// The end of each value in the sample.
+    ends: Vec<usize>,
+    /// The last place of each run, and for each place the previous one with the same run. Places count from 1, and 0 is none.
+    last: HashMap<[u8; RUN_BYTES], u32, RandomState>,
+    previous: Vec<u32>,
 }
 
-fn runs(bytes: &[u8]) -> impl Iterator<Item = u64> {
-    bytes.windows(RUN_BYTES).filter_map(|run| Some(u64::from_le_bytes(*run.first_chunk()?)))
-}
-
-/// Overwrites each byte with 0 that lies in no run which [`SHARING_VALUES_MIN`] values have.
-fn erase_rare_bytes(content: &mut [u8], values: &Values) {
-    // The table has only the first position of each run. A map from runs would take 2 MB, which a small cache has no room for.
-    let hasher = RandomState::new();
-    let run_at = |position: &u16| runs(&content[usize::from(*position)..]).next().unwrap_or(0);
-    let mut positions = HashTable::with_capacity(content.len());
-    for (position, run) in (0..=u16::MAX).zip(runs(content)) {
-        let hash_of = |other: &u16| hasher.hash_one(run_at(other));
-        positions.entry(hasher.hash_one(run), |other| run_at(other) == run, hash_of).or_insert(position);
-    }
-    let position_of = |run: u64| positions.find(hasher.hash_one(run), |other| run_at(other) == run).copied();
-    let mut sharers = vec![Sharers::default(); content.len()];
-    for (number, value) in (1..).zip(values.iter()) {
-        for position in runs(value).filter_map(position_of) {
-            let sharers = &mut sharers[usize::from(position)];
-            if sharers.last != number {
-                *sharers = Sharers { count: sharers.count.saturating_add(1), last: number };
+impl<'a> RunIndex<'a> {
+    fn new(content: &[u8], values: &'a Values) -> Self {
+        let runs = content.windows(RUN_BYTES).filter_map(<[u8]>::first_chunk);
+        let mut last: HashMap<_, _, RandomState> = runs.map(|run| (*run, 0)).collect();
+        let mut previous = vec![0; values.bytes.len()];
+        for (at, run) in values.bytes.windows(RUN_BYTES).enumerate() {
+            if let Some(place) = last.get_mut(run) {
+                previous[at] = std::mem::replace(place, at as u32 + 1);
             }
         }
-    }
-    let mut is_kept = vec![false; content.len()];
-    for (at, run) in runs(content).enumerate() {
-        if position_of(run).is_some_and(|first| sharers[usize::from(first)].count >= SHARING_VALUES_MIN) {
-            is_kept[at..at + RUN_BYTES].fill(true);
+        let mut ends = values.lengths.clone();
+        for at in 1..ends.len() {
+            ends[at] += ends[at - 1];
         }
+        Self { sample: &values.bytes, ends, last, previous }
     }
-    for (byte, is_kept) in content.iter_mut().zip(is_kept) {
-        if !is_kept {
-            *byte = 0;
+
+    /// The length of the longest start of `text` that [`SHARING_VALUES_MIN`] values have.
+    fn shared_bytes(&self, text: &[u8]) -> usize {
+        let mut place =
+            text.first_chunk::<RUN_BYTES>().and_then(|run| self.last.get(run)).copied().unwrap_or(0);
+        // The longest matches in ascending order, each with the number of its value.
+        let mut longest = [(0, usize::MAX); SHARING_VALUES_MIN];
+        let mut compared_bytes = 0;
+        while place != 0 && compared_bytes < COMPARED_BYTES_MAX {
+            let at = place as usize - 1;
+            place = self.previous[at];
+            compared_bytes += RUN_BYTES;
+            // Only a longer match than the shortest one changes the result.
+            if self.sample.get(at + longest[0].0) != text.get(longest[0].0) {
+                continue;
+            }
+            let value = self.ends.partition_point(|end| *end <= at);
+            let length = self.sample[at..self.ends[value]]
+                .iter()
+                .zip(text)
+                .take_while(|(own, other)| own == other)
+                .count();
+            compared_bytes += length;
+            let replaced = longest.iter().position(|(_, other)| *other == value).unwrap_or(0);
+            longest[replaced] = longest[replaced].max((length, value));
+            longest.sort_unstable();
+        }
+        longest[0].0
+    }
+}
+
+/// Overwrites all bytes with 0, except for stretches that [`SHARING_VALUES_MIN`] values have. A 0 lies between any two of them.
+fn keep_shared_stretches(content: &mut [u8], values: &Values) {
+    let original = content.to_vec();
+    let index = RunIndex::new(&original, values);
+    let mut by_shape: BTreeMap<Vec<u8>, Vec<Range<usize>>> = BTreeMap::new();
+    let mut at = 0;
+    while at < original.len() {
+        let length = index.shared_bytes(&original[at..]);
+        if length >= RUN_BYTES {
+            let shape =
+                original[at..at + length].iter().map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte });
+            by_shape.entry(shape.collect()).or_default().push(at..at + length);
+            at += length;
+        }
+        at += 1;
+    }
+    content.fill(0);
+    // Neighbours come from one value, and would show most digits of its numbers. So those that differ only in digits trade places.
+    for places in by_shape.into_values() {
+        let mut stretches: Vec<&[u8]> = places.iter().map(|place| &original[place.clone()]).collect();
+        stretches.sort_unstable();
+        for (place, stretch) in places.into_iter().zip(stretches) {
+            content[place].copy_from_slice(stretch);
         }
     }
 }

@@ -1,9 +1,10 @@
 //! The payload of a compressed entry, and the compressed values of one database in one shard.
 //!
 //! ```text
-//! 0–2  little-endian: length of the string (17 bits) · number of the dictionary (3 bits) · is an object (1 bit)
+//! 0–2  little-endian: plain length (17 bits) · number of the dictionary (3 bits) · is an object (1 bit) · is a hash (1 bit)
 //! 3–   the content of the Zstandard block, or the number of the object that has it
 //! ```
+//! The plain bytes are a string, or a hash in its flat form (`value/hash/flat.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +15,14 @@ use crate::entry::{HEADER_BYTES, INLINE_KEY_MAX};
 use crate::memory::arena::CELL_BYTES_MAX;
 use crate::memory::object::ObjectTable;
 use crate::value::Value;
+use crate::value::hash::Hash;
 
 const LENGTH_BITS: u32 = 17;
 const DICTIONARY_BITS: u32 = 3;
 const IS_OBJECT: u32 = 1 << (LENGTH_BITS + DICTIONARY_BITS);
+const IS_HASH: u32 = IS_OBJECT << 1;
+/// A value counts as at least its plain length divided by this. That bounds the size of a snapshot, and of a copy for a replica.
+pub(crate) const RATIO_MAX: usize = 64;
 /// Dictionaries that a keyspace has at the same time.
 pub(crate) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
 /// Longest content in the entry itself. It fits into a cell with any key, expiration and attributes.
@@ -32,12 +37,14 @@ pub(crate) struct Head {
     pub(crate) plain_bytes: usize,
     pub(crate) dictionary: u8,
     pub(crate) is_object: bool,
+    pub(crate) is_hash: bool,
 }
 
 impl Head {
     pub(crate) fn encode(self) -> [u8; BLOCK_HEADER_BYTES] {
         let object = if self.is_object { IS_OBJECT } else { 0 };
-        let bits = self.plain_bytes as u32 | u32::from(self.dictionary) << LENGTH_BITS | object;
+        let hash = if self.is_hash { IS_HASH } else { 0 };
+        let bits = self.plain_bytes as u32 | u32::from(self.dictionary) << LENGTH_BITS | object | hash;
         let [head @ .., _] = bits.to_le_bytes();
         head
     }
@@ -51,6 +58,7 @@ impl Head {
             plain_bytes: (bits % (1 << LENGTH_BITS)) as usize,
             dictionary: (bits >> LENGTH_BITS) as u8 % DICTIONARIES_MAX as u8,
             is_object: bits & IS_OBJECT != 0,
+            is_hash: bits & IS_HASH != 0,
         };
         (head, rest)
     }
@@ -63,13 +71,14 @@ pub(crate) fn object_number(payload: &[u8]) -> Option<u32> {
     if head.is_object { rest.first_chunk().copied().map(u32::from_le_bytes) } else { None }
 }
 
-/// A compressed string in the store.
+/// A compressed string or hash in the store.
 #[derive(Clone, Copy, Debug)]
 pub struct CompressedValue<'a> {
     content: &'a [u8],
     compressed_values: &'a CompressedValues,
     plain_bytes: u32,
     dictionary: u8,
+    pub(crate) is_hash: bool,
 }
 
 impl<'a> CompressedValue<'a> {
@@ -85,13 +94,13 @@ impl<'a> CompressedValue<'a> {
             .expect("a database keeps the dictionary of each value")
     }
 
-    /// The length of the string.
+    /// The length of the plain bytes.
     #[inline]
     pub fn plain_bytes(self) -> usize {
         self.plain_bytes as usize
     }
 
-    /// Appends the string. If the compressed value is damaged, this appends nothing and returns false. The caller then
+    /// Appends the plain bytes. If the compressed value is damaged, this appends nothing and returns false. The caller then
     /// treats the key as missing, and maintenance evicts it.
     #[inline(never)]
     pub fn expand_into(self, out: &mut Vec<u8>) -> bool {
@@ -100,6 +109,31 @@ impl<'a> CompressedValue<'a> {
             self.compressed_values.has_unreadable.store(true, Ordering::Relaxed);
         }
         is_intact
+    }
+
+    /// The hash that the value is; `None` if it is [damaged](Self::expand_into).
+    pub(crate) fn expand_hash(self) -> Option<Hash> {
+        if let Value::Hash(hash) = self.expand_value()? { Some(hash) } else { None }
+    }
+
+    /// As [`Self::expand_hash`], for either type.
+    pub(crate) fn expand_value(self) -> Option<Value> {
+        let value = DetachedValue { head: self.head(), content: self.content, dictionary: self.dictionary() }
+            .expand();
+        if value.is_none() {
+            self.compressed_values.has_unreadable.store(true, Ordering::Relaxed);
+        }
+        value
+    }
+
+    /// The head that it has in a restart file.
+    pub(crate) fn head(self) -> Head {
+        Head {
+            plain_bytes: self.plain_bytes(),
+            dictionary: self.dictionary,
+            is_object: false,
+            is_hash: self.is_hash,
+        }
     }
 
     /// The share of this value in the database's totals.
@@ -114,6 +148,30 @@ impl<'a> CompressedValue<'a> {
     }
 }
 
+/// A compressed value outside of an entry, as a restart file has it.
+#[derive(Debug)]
+pub struct DetachedValue<'a> {
+    /// It has the number of the dictionary in this process.
+    pub(crate) head: Head,
+    pub(crate) content: &'a [u8],
+    pub(crate) dictionary: &'a Arc<Dictionary>,
+}
+
+impl DetachedValue<'_> {
+    /// The plain value; `None` if it is damaged.
+    pub fn expand(&self) -> Option<Value> {
+        let mut plain = Vec::new();
+        if !self.dictionary.expand(self.content, self.head.plain_bytes, &mut plain) {
+            return None;
+        }
+        if self.head.is_hash {
+            Hash::from_flat(&plain).map(Value::Hash)
+        } else {
+            Some(Value::Str(plain.into()))
+        }
+    }
+}
+
 /// Sums over compressed values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
@@ -123,6 +181,16 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
+    /// Those of one head with its content.
+    #[inline]
+    pub(crate) fn of(payload: &[u8]) -> Self {
+        Self {
+            values: 1,
+            plain_bytes: Head::decode(payload).0.plain_bytes as u64,
+            stored_bytes: payload.len() as u64,
+        }
+    }
+
     #[inline]
     pub(super) fn add(&mut self, other: Self) {
         self.values += other.values;
@@ -169,6 +237,7 @@ impl CompressedValues {
             compressed_values: self,
             plain_bytes: head.plain_bytes as u32,
             dictionary: head.dictionary,
+            is_hash: head.is_hash,
         }
     }
 
@@ -177,7 +246,7 @@ impl CompressedValues {
         self.dictionaries[usize::from(number)].as_ref()
     }
 
-    /// The memory that the strings would take in addition if they were plain.
+    /// The memory that the values would take in addition if they were plain.
     pub(crate) fn saved_bytes(&self) -> usize {
         self.totals.plain_bytes.saturating_sub(self.totals.stored_bytes) as usize
     }

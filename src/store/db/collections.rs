@@ -6,10 +6,12 @@
 //! values that are no longer packed, are objects and are edited in place. An object never returns to its entry.
 //!
 //! An edit that empties the value removes the key. An edit that reports no change only counts as an access.
+//!
+//! An edit leaves a hash plain and flags it as `raw`, because more edits usually follow. A later sweep compresses it.
 
 use super::put::Write;
 use super::{Db, Found};
-use crate::entry::{self, EntryKind};
+use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
 use crate::memory::arena::ArenaFull;
@@ -82,7 +84,10 @@ impl Db {
     pub(crate) fn copy_value(&self, found: Found) -> Option<Value> {
         let cell = self.table.arena.cell(self.handle(found));
         Some(match entry::kind(cell) {
-            EntryKind::Inline | EntryKind::Compressed => Value::Str(self.string(found)?.to_bytes()?),
+            EntryKind::Inline | EntryKind::Compressed => match self.table.compressed_hash(found.handle) {
+                Some(compressed) => Value::Hash(compressed.expand_hash()?),
+                None => Value::Str(self.string(found)?.to_bytes()?),
+            },
             EntryKind::Packed => {
                 let (encoding, bytes) = entry::packed(cell);
                 Value::from_packed(encoding, bytes.to_vec())
@@ -105,6 +110,7 @@ impl Db {
             std::mem::replace(&mut object.value, Value::Str(bytes::Bytes::new()))
         })?;
         self.eviction.queues.resized(&self.table.arena, self.handle(found), before, after);
+        self.compressor.taken_bytes = before - after;
         Some(value)
     }
 
@@ -117,20 +123,48 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        let Some(found) = found else {
-            let mut value = T::default();
-            let edited = edit(&mut value);
-            if !edited.changed || value.is_empty() {
-                return Ok((edited.result, KeyOutcome::Untouched));
-            }
-            self.put_collection(key, None, value.into_value(), None, Write::value(now_ms))?;
-            return Ok((edited.result, KeyOutcome::Created));
-        };
+        let Some(found) = found else { return self.edit_new(key, now_ms, edit) };
         match entry::kind(self.table.arena.cell(self.handle(found))) {
+            EntryKind::Compressed if T::TYPE == ValueType::Hash => {
+                self.edit_compressed(key, found, now_ms, edit)
+            }
             EntryKind::Inline | EntryKind::Compressed => Err(EditError::WrongType),
             EntryKind::Packed => self.edit_packed(key, found, now_ms, edit),
             EntryKind::Object => self.edit_owned(key, found, now_ms, edit),
         }
+    }
+
+    #[inline]
+    fn edit_new<T: Typed, R>(
+        &mut self,
+        key: &Key<'_>,
+        now_ms: u64,
+        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+    ) -> Result<(R, KeyOutcome), EditError> {
+        let mut value = T::default();
+        let edited = edit(&mut value);
+        if !edited.changed || value.is_empty() {
+            return Ok((edited.result, KeyOutcome::Untouched));
+        }
+        self.put_collection(key, None, value.into_value(), Metadata::default(), Write::value(now_ms))?;
+        Ok((edited.result, KeyOutcome::Created))
+    }
+
+    #[inline(never)]
+    fn edit_compressed<T: Typed, R>(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        now_ms: u64,
+        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+    ) -> Result<(R, KeyOutcome), EditError> {
+        let compressed = self.table.compressed_hash(found.handle).ok_or(EditError::WrongType)?;
+        let Some(mut value) = compressed.expand_hash().map(Value::Hash) else {
+            self.evict_unreadable(found.handle);
+            return self.edit_new(key, now_ms, edit);
+        };
+        let copy = std::mem::take(T::of(&mut value).ok_or(EditError::WrongType)?);
+        self.edit_copy(key, found, now_ms, copy, edit)
     }
 
     fn edit_packed<T: Typed, R>(
@@ -145,11 +179,22 @@ impl Db {
         if encoding.value_type() != T::TYPE {
             return Err(EditError::WrongType);
         }
-        let expires_at_ms = self.expires_at_ms(found);
         let mut buffer = std::mem::take(&mut self.scratch);
         buffer.clear();
         buffer.extend_from_slice(bytes);
-        let mut value = T::from_packed(encoding, buffer);
+        self.edit_copy(key, found, now_ms, T::from_packed(encoding, buffer), edit)
+    }
+
+    /// Edits a copy of an entry's value, and stores that if it has changed.
+    #[inline(always)]
+    fn edit_copy<T: Typed, R>(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        now_ms: u64,
+        mut value: T,
+        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+    ) -> Result<(R, KeyOutcome), EditError> {
         let edited = edit(&mut value);
         if !edited.changed {
             self.touch(found, now_ms);
@@ -161,7 +206,9 @@ impl Db {
             self.recycle_buffer(value.into_value());
             return Ok((edited.result, KeyOutcome::Removed));
         }
-        self.put_collection(key, Some(found), value.into_value(), expires_at_ms, Write::value(now_ms))?;
+        let raw = T::TYPE == ValueType::Hash;
+        let metadata = Metadata { expires_at_ms: self.expires_at_ms(found), raw, ..Metadata::default() };
+        self.put_collection(key, Some(found), value.into_value(), metadata, Write::value(now_ms))?;
         Ok((edited.result, KeyOutcome::Changed))
     }
 
@@ -216,6 +263,10 @@ impl Db {
             return Ok((edited.result, KeyOutcome::Removed));
         }
         self.touch(found, now_ms);
+        if has_fields {
+            entry::set_raw(self.table.arena.cell_mut(found.handle));
+            self.compressor.count_edit(before, after);
+        }
         let part = if edited.preserves_watches { Edit::Unwatched } else { Edit::Elements };
         self.notify_edit(key, found, part);
         Ok((edited.result, KeyOutcome::Changed))

@@ -1,28 +1,37 @@
-//! Writes of [compressed strings](crate::compression), and changes between the forms of a string.
+//! Writes of [compressed values](crate::compression), and changes between the forms of a value.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::put::Write;
-use super::{Db, Found, StoredString};
+use super::collections::SCRATCH_MAX_BYTES;
+use super::put::{Write, stored_key};
+use super::{Db, Found};
 use crate::attributes::AttributesBuf;
-use crate::compression::codec::{BLOCK_HEADER_BYTES, ZstdBlock};
+use crate::compression::codec::{PLAIN_BYTES_MAX, ZstdBlock};
 use crate::compression::compressor::PLAIN_BYTES_MIN;
-use crate::compression::values::{Head, INLINE_CONTENT_MAX, Totals};
-use crate::entry::{EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
+use crate::compression::values::{DetachedValue, Head, INLINE_CONTENT_MAX, RATIO_MAX, Share, Totals};
+use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, Handle};
 use crate::memory::object::Object;
 use crate::observe::change::Cause;
 use crate::table::Belongings;
 use crate::value::Value;
+use crate::value::hash::{Hash, HashRef};
 
-/// A string that the current dictionary has compressed.
+/// A value that the current dictionary has compressed.
 pub(crate) struct NewCompressedValue {
     pub(crate) block: ZstdBlock,
     pub(crate) plain_bytes: usize,
+    pub(crate) is_hash: bool,
+}
+
+/// A head with its content. The observers of its write may expand it, so the database has counted it before.
+struct CountedPayload<'a> {
+    payload: &'a [u8],
+    share: Share,
 }
 
 impl Db {
@@ -36,17 +45,43 @@ impl Db {
         metadata: Metadata<'_>,
         write: Write,
     ) -> Option<Result<(), ArenaFull>> {
+        let block = self.compress_new(key, plain, metadata.raw)?;
+        let compressed = NewCompressedValue { block, plain_bytes: plain.len(), is_hash: false };
+        Some(self.store_compressed(key, found, compressed, metadata, write))
+    }
+
+    /// As [`Self::put_compressed`], for a hash.
+    #[inline(never)]
+    pub(super) fn put_compressed_hash(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        hash: HashRef<'_>,
+        metadata: Metadata<'_>,
+        write: Write,
+    ) -> Option<Result<(), ArenaFull>> {
+        let mut flat = std::mem::take(&mut self.scratch);
+        let block = if hash.flatten(PLAIN_BYTES_MAX, &mut flat) {
+            self.compress_new(key, &flat, false)
+        } else {
+            None
+        };
+        let plain_bytes = flat.len();
+        if flat.capacity() <= SCRATCH_MAX_BYTES {
+            self.scratch = flat;
+        }
+        let compressed = NewCompressedValue { block: block?, plain_bytes, is_hash: true };
+        Some(self.store_compressed(key, found, compressed, metadata, write))
+    }
+
+    /// Counts the write of a value, and compresses it unless it is to stay plain.
+    #[inline(always)]
+    fn compress_new(&mut self, key: &Key<'_>, plain: &[u8], is_raw: bool) -> Option<ZstdBlock> {
         let compressor = &mut self.compressor;
-        let candidate = compressor.candidate(key.bytes, plain, metadata.raw)?;
+        let candidate = compressor.candidate(key.bytes, plain, is_raw)?;
         let block = if compressor.skips(candidate) { None } else { compressor.compress(candidate) };
         compressor.count(candidate, block.as_ref().map_or(plain.len(), |block| block.content().len()));
-        Some(self.store_compressed(
-            key,
-            found,
-            NewCompressedValue { block: block?, plain_bytes: plain.len() },
-            metadata,
-            write,
-        ))
+        block
     }
 
     /// Replaces a string and keeps its metadata, but only if the new one is stored compressed. Returns whether it was.
@@ -71,28 +106,52 @@ impl Db {
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let NewCompressedValue { mut block, plain_bytes } = compressed;
+        let NewCompressedValue { mut block, plain_bytes, is_hash } = compressed;
         let dictionary = &self.compressor.encoder().expect("a value was just compressed").dictionary;
-        let content_bytes = block.content().len();
-        let is_object = content_bytes > INLINE_CONTENT_MAX;
-        let head = Head { plain_bytes, dictionary: dictionary.number, is_object }.encode();
-        let stored_bytes = (BLOCK_HEADER_BYTES + content_bytes) as u64;
-        let totals = Totals { values: 1, plain_bytes: plain_bytes as u64, stored_bytes };
-        // The observers of the write may expand the compressed value, so it counts before.
-        let share = self.table.compressed_values.add(dictionary, totals);
+        let head = Head { plain_bytes, dictionary: dictionary.number, is_object: false, is_hash };
+        let payload = block.with_header(head.encode());
+        let share = self.table.compressed_values.add(dictionary, Totals::of(payload));
+        self.store_payload(key, found, CountedPayload { payload, share }, metadata, write)
+    }
+
+    /// Stores a compressed value of a restart file as it is.
+    pub(super) fn put_restored(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        value: &DetachedValue<'_>,
+        metadata: Metadata<'_>,
+        write: Write,
+    ) -> Result<(), ArenaFull> {
+        let mut payload = SmallVec::<[u8; 256]>::from_slice(&value.head.encode());
+        payload.extend_from_slice(value.content);
+        let share = self.table.compressed_values.add(value.dictionary, Totals::of(&payload));
+        self.store_payload(key, found, CountedPayload { payload: &payload, share }, metadata, write)
+    }
+
+    fn store_payload(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        counted: CountedPayload<'_>,
+        metadata: Metadata<'_>,
+        write: Write,
+    ) -> Result<(), ArenaFull> {
+        let CountedPayload { mut payload, share } = counted;
+        let (head, block) = Head::decode(payload);
+        let spare_bytes = (head.plain_bytes / RATIO_MAX).saturating_sub(payload.len());
+        let own_key = (key.bytes.len() > INLINE_KEY_MAX).then(|| key.bytes.into());
         let mut object = None;
         let reference;
-        let payload = if is_object {
-            let value = Value::Str(Bytes::copy_from_slice(block.content()));
-            let number = self.table.objects.insert(Object { key: None, value, spare_bytes: 0 });
+        if block.len() > INLINE_CONTENT_MAX || own_key.is_some() || spare_bytes > 0 {
+            let value = Value::Str(Bytes::copy_from_slice(block));
+            let number = self.table.objects.insert(Object { key: own_key, value, spare_bytes });
             self.has_changed = true;
             object = Some(number);
-            reference = [&head[..], &number.to_le_bytes()].concat();
-            &reference
-        } else {
-            block.with_header(head)
-        };
-        let content = EntryContent { kind: EntryKind::Compressed, key: key.bytes, payload, metadata };
+            reference = [&Head { is_object: true, ..head }.encode()[..], &number.to_le_bytes()].concat();
+            payload = &reference;
+        }
+        let content = EntryContent { kind: EntryKind::Compressed, key: stored_key(key), payload, metadata };
         let result = self.replace_value(key, found, &content, write);
         // No entry refers to the compressed value, and an old entry is as it was.
         if result.is_err() {
@@ -116,7 +175,7 @@ impl Db {
         put(self, &key, Some(found), Metadata { expires_at_ms, raw, attributes })
     }
 
-    /// Replaces an entry's string with its compressed value. No observer sees that.
+    /// Replaces an entry's value with its compressed form. No observer sees that.
     pub(crate) fn convert_to_compressed(
         &mut self,
         handle: Handle,
@@ -139,11 +198,22 @@ impl Db {
         })
     }
 
-    /// The memory that [`Db::expand`] would add; `None` if the entry is neither compressed nor a stub.
+    /// As [`Self::convert_to_plain`], for a hash.
+    pub(crate) fn convert_to_hash(&mut self, handle: Handle, hash: Hash) -> Result<(), ArenaFull> {
+        self.convert(handle, |db, key, found, metadata| {
+            db.put_plain_collection(key, found, Value::Hash(hash), metadata, Write::Form)
+        })
+    }
+
+    /// Whether a new value of this key would be compressed, if it shrinks.
+    pub fn compresses(&self, key: &Key<'_>) -> bool {
+        self.compressor.is_on() && !self.compressor.is_exempt(key.bytes)
+    }
+
+    /// About the memory that an entry's value would add if it were plain; `None` if the entry is neither compressed nor a stub.
     #[inline]
     pub fn expansion_bytes(&self, found: Found) -> Option<usize> {
-        let is_compressed =
-            matches!(self.string(found), Some(StoredString::Compressed(_) | StoredString::Cold(_)));
+        let is_compressed = entry::kind(self.table.arena.cell(self.handle(found))) == EntryKind::Compressed;
         is_compressed.then(|| self.table.saved_bytes(self.handle(found)))
     }
 
@@ -182,6 +252,6 @@ impl Db {
     pub(crate) fn damage(&mut self, found: Found) {
         assert!(self.expansion_bytes(found).is_some(), "the entry is not compressed");
         let cell = self.table.arena.cell_mut(self.handle(found));
-        crate::entry::payload_mut(cell)[BLOCK_HEADER_BYTES..].fill(0xFF);
+        entry::payload_mut(cell)[crate::compression::codec::BLOCK_HEADER_BYTES..].fill(0xFF);
     }
 }

@@ -15,7 +15,7 @@
 //! ```text
 //! read         look-ups, and all that an entry tells, including its string
 //! put          writes of whole entries
-//! compress     writes of compressed strings, and changes of a string's form
+//! compress     writes of compressed values, and changes of a value's form
 //! spill        moves strings to the flash tier and back
 //! string_edit  edits of strings
 //! collections  typed editing of the other values
@@ -42,7 +42,7 @@ pub(crate) mod rename;
 mod spill;
 pub mod string_edit;
 
-pub use self::read::ReadEntry;
+pub use self::read::{PlainHash, ReadEntry};
 use crate::compression::compressor::Compressor;
 use crate::eviction::policy::Policy;
 use crate::eviction::state::EvictionState;
@@ -278,10 +278,7 @@ impl Db {
             objects += usize::from(table.belongings(handle).object.is_some());
         }
         table.objects.validate(objects);
-        table.compressed_values.validate(used().filter_map(|handle| match table.string(handle) {
-            Some(StoredString::Compressed(compressed)) => Some(compressed),
-            _ => None,
-        }));
+        table.compressed_values.validate(used().filter_map(|handle| table.compressed(handle)));
         table.stubs.validate(used().filter_map(|handle| table.belongings(handle).stub));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());

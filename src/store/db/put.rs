@@ -7,7 +7,9 @@ use bytes::Bytes;
 
 use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
 use super::{Db, ExpiryUpdate, Found, NewString};
-use crate::attributes::AttributesBuf;
+use crate::attributes::{Attributes, AttributesBuf};
+use crate::compression::DetachedValue;
+use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::eviction::eras::is_short;
 use crate::expiry::hash_fields::next_field_expiry_ms;
@@ -33,7 +35,7 @@ pub(super) enum Write {
     },
     /// Only the expiration is new.
     Expiry,
-    /// The same string is compressed, expanded, spilled or promoted. That is no change for any observer.
+    /// The same value is compressed, expanded, spilled or promoted. That is no change for any observer.
     Form,
 }
 
@@ -71,6 +73,8 @@ pub enum NewValue<'a> {
     Decoded(Value),
     /// A string that the flash tier has kept over a restart.
     Cold(Box<ColdValue>),
+    /// A value that was compressed before a restart.
+    Compressed(DetachedValue<'a>),
 }
 
 impl NewValue<'_> {
@@ -80,6 +84,7 @@ impl NewValue<'_> {
             Self::String(string) => string.len(),
             Self::Decoded(value) => value.heap_bytes(),
             Self::Cold(_) => STUB_BYTES,
+            Self::Compressed(value) => value.content.len(),
         }
     }
 }
@@ -130,7 +135,8 @@ impl Db {
                     None => self.put_object(key, found, Value::Str(bytes), metadata, write),
                 }
             }
-            NewValue::Decoded(value) => self.put_collection(key, found, value, metadata.expires_at_ms, write),
+            NewValue::Decoded(value) => self.put_collection(key, found, value, metadata, write),
+            NewValue::Compressed(value) => self.put_restored(key, found, &value, metadata, write),
             NewValue::Cold(value) => self.put_stub(key, found, &value, metadata, write),
         }
     }
@@ -341,16 +347,43 @@ impl Db {
         self.put_object(key, found, Value::Str(Bytes::copy_from_slice(bytes)), metadata, write)
     }
 
-    /// Stores a collection: in its entry if it is packed and short, otherwise as an object.
+    /// Stores a collection. A hash is compressed, unless it comes from an edit.
+    #[inline]
     pub(super) fn put_collection(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
         value: Value,
-        expires_at_ms: Option<u64>,
+        metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
-        let metadata = Metadata { expires_at_ms, ..Metadata::default() };
+        let metadata = Metadata { attributes: Attributes::default(), ..metadata };
+        if let Value::Hash(hash) = &value
+            && self.compressor.concerns(PLAIN_BYTES_MAX)
+        {
+            if metadata.raw {
+                let before = found.map_or(0, |found| self.table.footprint(found.handle));
+                let bytes = value
+                    .packed()
+                    .map_or_else(|| value.heap_bytes(), |(_, packed)| packed.len() + key.bytes.len());
+                self.compressor.count_edit(before, bytes);
+            } else if let Some(result) = self.put_compressed_hash(key, found, hash.as_ref(), metadata, write)
+            {
+                return result;
+            }
+        }
+        self.put_plain_collection(key, found, value, metadata, write)
+    }
+
+    /// Stores a collection: in its entry if it is packed and short, otherwise as an object.
+    pub(super) fn put_plain_collection(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        value: Value,
+        metadata: Metadata<'_>,
+        write: Write,
+    ) -> Result<(), ArenaFull> {
         let encoding = match value.packed() {
             Some((encoding, bytes))
                 if key.bytes.len() <= INLINE_KEY_MAX && bytes.len() < PACKED_INLINE_MAX =>
@@ -587,6 +620,6 @@ impl Db {
 }
 
 /// The key as its entry holds it: empty if it is so long that the object holds it.
-fn stored_key<'a>(key: &Key<'a>) -> &'a [u8] {
+pub(super) fn stored_key<'a>(key: &Key<'a>) -> &'a [u8] {
     if key.bytes.len() <= INLINE_KEY_MAX { key.bytes } else { &[] }
 }

@@ -1,16 +1,19 @@
 //! Look-ups of keys, and all that an entry tells. Commands read stored strings only through this file.
 
 use std::borrow::Cow;
+use std::rc::Rc;
 
 use super::{Db, Found, StoredString};
 use crate::attributes::{Attributes, Freshness};
+use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
 use crate::flash::stub::Stubs;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
-use crate::table::access_clock;
+use crate::table::{ValueBuffer, access_clock};
+use crate::value::hash::{Hash, HashRef};
 use crate::value::{ValueRef, ValueType};
 
 /// A fresh entry that a read has found.
@@ -30,6 +33,25 @@ impl<'a> ReadEntry<'a> {
     #[inline(always)]
     pub fn string(self) -> Option<StoredString<'a>> {
         StoredString::of(self.cell, self.objects, self.compressed_values, self.stubs)
+    }
+}
+
+/// A hash that a client reads.
+#[derive(Debug)]
+pub enum PlainHash<'a> {
+    Stored(HashRef<'a>),
+    /// The store has it compressed.
+    Expanded(Rc<Hash>),
+}
+
+impl PlainHash<'_> {
+    /// Borrows the fields.
+    #[inline]
+    pub fn fields(&self) -> HashRef<'_> {
+        match self {
+            Self::Stored(hash) => *hash,
+            Self::Expanded(hash) => Hash::as_ref(hash),
+        }
     }
 }
 
@@ -147,15 +169,24 @@ impl Db {
         self.table.value_type(self.handle(found))
     }
 
-    /// Borrows the value without counting an access; `None` if it is a string.
+    /// Borrows the value without counting an access; `None` if it is a string, or a compressed [hash](Self::hash).
     #[inline]
     pub fn collection(&self, found: Found) -> Option<ValueRef<'_>> {
         self.table.collection(self.handle(found))
     }
 
-    /// Borrows a value of any type. A compressed string is expanded into `buffer`; `None` if it is damaged.
+    /// The hash that an entry holds; `None` if the value has another type, or is damaged.
     #[inline]
-    pub fn plain_value<'a>(&'a self, found: Found, buffer: &'a mut Vec<u8>) -> Option<ValueRef<'a>> {
+    pub fn hash(&self, found: Found) -> Option<PlainHash<'_>> {
+        match self.collection(found) {
+            Some(ValueRef::Hash(hash)) => Some(PlainHash::Stored(hash)),
+            _ => self.table.compressed_hash(self.handle(found))?.read_hash().map(PlainHash::Expanded),
+        }
+    }
+
+    /// Borrows a value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged.
+    #[inline]
+    pub fn plain_value<'a>(&'a self, found: Found, buffer: &'a mut ValueBuffer) -> Option<ValueRef<'a>> {
         self.table.plain_value(self.handle(found), buffer)
     }
 
@@ -225,15 +256,25 @@ impl Db {
     /// As [`Db::entry_bytes`], if the value were not compressed. It tells nothing about the dictionary.
     pub fn plain_entry_bytes(&self, found: Found) -> usize {
         let handle = self.handle(found);
-        let Some(string) = self.string(found) else { return self.entry_bytes(found) };
-        // The size of a cell would show whether the string has shrunk, so it counts for no string.
+        let mut flat = Vec::new();
+        let length = match (self.table.compressed(handle), self.string(found), self.collection(found)) {
+            (Some(compressed), ..) => compressed.plain_bytes(),
+            (_, Some(string), _) => string.len(),
+            (.., Some(ValueRef::Hash(hash)))
+                if self.compressor.is_on() && hash.flatten(PLAIN_BYTES_MAX, &mut flat) =>
+            {
+                flat.len()
+            }
+            _ => return self.entry_bytes(found),
+        };
+        // The size of a cell would show whether the value has shrunk, so it counts for none that might.
         let content = EntryContent {
             kind: EntryKind::Inline,
             key: self.key(found),
             payload: &[],
             metadata: self.metadata(found),
         };
-        let plain_bytes = content.bytes(self.table.expiry_origin_ms) + string.len();
+        let plain_bytes = content.bytes(self.table.expiry_origin_ms) + length;
         self.entry_bytes(found) - self.table.footprint(handle) + plain_bytes
     }
 }

@@ -1,6 +1,6 @@
 //! RENAME, COPY and MOVE: entries that change their key or database.
 //!
-//! Moving a long value does not copy it, and copying one shares its bytes. A compressed string is compressed again, because
+//! Moving a long value does not copy it, and copying one shares its bytes. A compressed value is compressed again, because
 //! the rule of its new key may differ.
 
 use super::put::NewValue;

@@ -48,7 +48,10 @@ pub(crate) fn is_short(table: &EntryTable, handle: Handle) -> bool {
 fn is_short_elsewhere(table: &EntryTable, handle: Handle) -> bool {
     let bytes = match table.string(handle) {
         Some(string) => Some(string.len()),
-        None => table.object_value(handle).and_then(|value| value.packed()).map(|(_, bytes)| bytes.len()),
+        None => match table.compressed_hash(handle) {
+            Some(hash) => Some(hash.plain_bytes()),
+            None => table.object_value(handle).and_then(|value| value.packed()).map(|(_, bytes)| bytes.len()),
+        },
     };
     bytes.is_some_and(|bytes| bytes <= SHORT_VALUE_BYTES)
 }

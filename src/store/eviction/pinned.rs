@@ -77,6 +77,7 @@ impl Keyspace {
     pub fn sweep_for_pinned(&self, added_bytes: usize) {
         let excess_bytes = || self.pinned_excess_bytes(added_bytes as u64);
         let lock = |shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT);
+        self.hurry_sweep();
         self.sweep_for(0, slices_for(added_bytes), &excess_bytes, &lock);
     }
 

@@ -1,15 +1,13 @@
 //! Carries stubs over a restart, so that the next process reads no values.
 //!
-//! The snapshot of a shutdown has them as auxiliary fields, which Redis ignores. The first section has the ring's checkpoint, and the
+//! The restart file has them as auxiliary fields. The first section has the ring's checkpoint, and the
 //! dictionaries (`compression/snapshot.rs`). The checkpoint matches only until a later process writes to the file, and each
 //! read still verifies its hash.
 
 use std::sync::Arc;
 
 use super::stub::{ColdValue, CompressedHead, Stub, as_stub};
-use crate::compression::codec::Dictionary;
-use crate::compression::snapshot::RestoredDictionary;
-use crate::compression::values::DICTIONARIES_MAX;
+use crate::compression::snapshot::Dictionaries;
 use crate::entry::INLINE_KEY_MAX;
 use crate::keyspace::Keyspace;
 use larder_flash::Rebase;
@@ -28,30 +26,12 @@ impl Keyspace {
         let checkpoint = self.flash.get()?.checkpoint.get()?.as_ref()?;
         Some((CHECKPOINT_FIELD, checkpoint.as_bytes()))
     }
-
-    /// The dictionaries that the stubs of a closed tier need. The caller must hold no lock.
-    pub(crate) fn dictionaries_of_stubs(&self) -> Vec<Arc<Dictionary>> {
-        if self.flash_field().is_none() {
-            return Vec::new();
-        }
-        let mut dictionaries: [Option<Arc<Dictionary>>; DICTIONARIES_MAX] = Default::default();
-        for shard in 0..self.shards() {
-            for (_, db) in self.lock(shard).dbs() {
-                for (number, place) in (0..).zip(&mut dictionaries).filter(|(_, place)| place.is_none()) {
-                    *place = db.table.stubs.dictionaries.dictionary(number).cloned();
-                }
-            }
-        }
-        dictionaries.into_iter().flatten().collect()
-    }
 }
 
 /// Translates the stubs of a snapshot into those of this process.
 #[derive(Debug, Default)]
 pub struct StubLoader {
     rebase: Option<Rebase>,
-    /// By their numbers in the snapshot.
-    dictionaries: [Option<Arc<Dictionary>>; DICTIONARIES_MAX],
 }
 
 impl StubLoader {
@@ -63,18 +43,17 @@ impl StubLoader {
         }
     }
 
-    /// Keeps a dictionary of the snapshot for the stubs that follow.
-    pub fn add_dictionary(&mut self, restored: RestoredDictionary) {
-        if let Some(place) = self.dictionaries.get_mut(usize::from(restored.saved_number)) {
-            *place = Some(restored.dictionary);
-        }
-    }
-
     /// The value for which a key of the snapshot has this stub.
     ///
     /// # Errors
     /// The reason why this process cannot read the record, as the log names such keys.
-    pub fn value(&self, keyspace: &Keyspace, key: &[u8], payload: &[u8]) -> Result<ColdValue, &'static str> {
+    pub fn value(
+        &self,
+        keyspace: &Keyspace,
+        dictionaries: &Dictionaries,
+        key: &[u8],
+        payload: &[u8],
+    ) -> Result<ColdValue, &'static str> {
         let tier = keyspace.flash.get().ok_or("on a flash tier, but flash-size is not set")?;
         let stub = as_stub(payload).filter(|_| key.len() <= INLINE_KEY_MAX).map(Stub::decode);
         let stub = stub.ok_or("invalid value")?;
@@ -84,7 +63,7 @@ impl StubLoader {
         let mut value =
             ColdValue { stub: Stub { location, compressed: None }, dictionary: None, tier: Arc::clone(tier) };
         if let Some(compressed) = stub.compressed {
-            let dictionary = self.dictionaries[usize::from(compressed.dictionary)].clone();
+            let dictionary = dictionaries.get(compressed.dictionary).cloned();
             let dictionary = dictionary.ok_or("on the flash tier without their dictionary")?;
             value.stub.compressed = Some(CompressedHead { dictionary: dictionary.number, ..compressed });
             value.dictionary = Some(dictionary);

@@ -48,7 +48,8 @@ impl Stub {
     pub(crate) fn encode(self) -> [u8; STUB_BYTES] {
         let mut payload = [0; STUB_BYTES];
         if let Some(CompressedHead { plain_bytes, dictionary }) = self.compressed {
-            let head = Head { plain_bytes: plain_bytes as usize, dictionary, is_object: false };
+            let head =
+                Head { plain_bytes: plain_bytes as usize, dictionary, is_object: false, is_hash: false };
             payload[..3].copy_from_slice(&head.encode());
             payload[2] |= IS_COMPRESSED;
         }
@@ -258,7 +259,7 @@ mod tests {
             let mut payload = stub.encode();
             assert_eq!(as_stub(&payload).map(Stub::decode), Some(stub));
             assert_eq!(values::object_number(&payload), None);
-            let head = Head { plain_bytes: (1 << 17) - 1, dictionary: 7, is_object: true };
+            let head = Head { plain_bytes: (1 << 17) - 1, dictionary: 7, is_object: true, is_hash: true };
             payload[..3].copy_from_slice(&head.encode());
             assert_eq!(as_stub(&payload), None);
         }

@@ -41,6 +41,7 @@ use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::invalidation::PendingModifiedKeys;
 use crate::value::Value;
+use larder_base::budget::Budget;
 use larder_base::limits::{DATABASES_MAX, SHARDS_MAX};
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
@@ -357,7 +358,7 @@ impl Keyspace {
     }
 
     /// Whether the policy also evicts keys without a TTL.
-    pub(super) fn evicts_any_key(&self) -> bool {
+    pub fn evicts_any_key(&self) -> bool {
         self.evicts_any_key.load(Ordering::Relaxed)
     }
 
@@ -412,6 +413,7 @@ impl Keyspace {
 
     /// Changes the limit. Later writes and maintenance evict any excess.
     pub fn set_limit_bytes(&self, limit_bytes: u64) {
+        self.prepare_for_limit(Budget::of(limit_bytes).limit);
         self.ledger.set_limit_bytes(limit_bytes);
         for eras in &self.eras {
             eras.set_limit(self.ledger.budget().limit.cast_unsigned());

@@ -65,11 +65,13 @@ impl Keyspace {
     /// # Errors
     /// The database has no entry that may be evicted.
     pub(crate) fn shrink_database(&self, shard: usize, slices: usize) -> Result<(), OutOfMemory> {
+        if self.outgrown_bytes(shard) == 0 {
+            return Ok(());
+        }
+        self.require_compression();
         if self.compression.spares_keys() {
             let outgrown_bytes = || self.outgrown_bytes(shard);
-            if outgrown_bytes() == 0
-                || self.sweep_for(shard, slices, &outgrown_bytes, &|other| Some(self.lock(other)))
-            {
+            if self.sweep_for(shard, slices, &outgrown_bytes, &|other| Some(self.lock(other))) {
                 return Ok(());
             }
         }

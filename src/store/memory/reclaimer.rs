@@ -140,11 +140,16 @@ impl<'a> Reclaimer<'a> {
             return Err(OutOfMemory);
         }
         let slices = slices_for(wanted_bytes);
+        keyspace.require_compression();
         if keyspace.compression.spares_keys() && keyspace.sweep_for(shard, slices, &excess_bytes, &lock) {
             return Ok(0);
         }
+        let without_victim = || {
+            let has_swept = keyspace.hurry_sweep() && keyspace.sweep_for(shard, slices, &excess_bytes, &lock);
+            if has_swept || excess_bytes() <= 0 { Ok(0) } else { Err(OutOfMemory) }
+        };
         if !keyspace.evicts() {
-            return Err(OutOfMemory);
+            return without_victim();
         }
         let mut search = VictimSearch::new(keyspace, self.fuller_shard());
         let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
@@ -161,7 +166,7 @@ impl<'a> Reclaimer<'a> {
                 None if keyspace.evict_stubs(shard, (bytes + batch_bytes) as usize, &lock) => {
                     search = VictimSearch::new(keyspace, shard);
                 }
-                None => return Err(OutOfMemory),
+                None => return without_victim(),
             }
         }
         Ok(freed)

@@ -13,7 +13,6 @@ use crate::key::Key;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::observe::change::{Change, Edit, KeyState};
-use crate::stored_string::StoredString;
 use crate::transfer::changeset::{Changeset, put_frame};
 use crate::transfer::encode::EntryEncoder;
 use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, ReplicationLog, SealCost};
@@ -131,7 +130,8 @@ impl LogWriter<'_> {
         let length = match entry::kind(cell) {
             EntryKind::Inline | EntryKind::Packed => entry::size(cell),
             EntryKind::Compressed => {
-                entry::key(cell).len() + self.encoder.table.string(handle).map_or(0, StoredString::len)
+                let Some(string) = self.encoder.table.string(handle) else { return false };
+                entry::key(cell).len() + string.len()
             }
             EntryKind::Object => return false,
         };

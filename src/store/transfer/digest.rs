@@ -13,7 +13,7 @@ use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::observe::change::Cause;
-use crate::table::EntryTable;
+use crate::table::{EntryTable, ValueBuffer};
 use crate::value::ValueRef;
 use crate::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
 
@@ -55,7 +55,7 @@ impl EntryDigest {
     /// Digest of an entry; `None` if it has expired or is damaged.
     pub(crate) fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
         let key = table.key(handle);
-        let mut buffer = Vec::new();
+        let mut buffer = ValueBuffer::default();
         let value = table.plain_value(handle, &mut buffer)?;
         let Metadata { expires_at_ms, attributes, .. } = table.metadata(handle);
         if table.freshness(handle, now_ms) == Freshness::Expired {
@@ -134,7 +134,7 @@ impl SlotChecksum {
         let table = &db.table;
         if let Some((name, mut digest)) = self.large.pop() {
             if let Some(handle) = table.peek(&table.shard_map.key(&name))
-                && let Some(value) = table.plain_value(handle, &mut Vec::new())
+                && let Some(value) = table.plain_value(handle, &mut ValueBuffer::default())
                 && digest.add_part(value, now_ms)
             {
                 self.large.push((name, digest));

@@ -97,7 +97,17 @@ impl EntryEncoder<'_> {
         };
         out.entries += 1;
         let attributes = self.table.attributes(handle);
-        let Some(value) = self.table.object_value(handle) else {
+        let mut expanded = None;
+        if let Some(compressed) = self.table.compressed(handle)
+            && (compressed.is_hash || key.len() > INLINE_KEY_MAX)
+        {
+            expanded = compressed.expand_value();
+            if expanded.is_none() {
+                out.push_absent(key, slot);
+                return 0;
+            }
+        }
+        let Some(value) = expanded.as_ref().or_else(|| self.table.object_value(handle)) else {
             return self.encode_short(handle, meta, out.records_mut());
         };
         let (body, value) = match (value, value.packed()) {
@@ -111,7 +121,7 @@ impl EntryEncoder<'_> {
         bytes
     }
 
-    /// Appends the record of an entry whose value is no object, or its absence if the value is damaged. Returns the size of
+    /// Appends the record of a packed collection or a string with a short key and no plain object, or its absence if the value is damaged. Returns the size of
     /// the value.
     #[inline]
     pub(super) fn encode_short(&self, handle: Handle, meta: EntryMeta, out: &mut Vec<u8>) -> usize {

@@ -587,6 +587,7 @@ impl HiddenKey<'_> {
         if self.is_copy {
             db.forget_order(key);
         }
+        db.sweep_after_edit();
         Ok(())
     }
 

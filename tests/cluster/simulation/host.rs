@@ -28,7 +28,7 @@ use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder::peer::node::Node;
 use larder::peer::start::{NodeConfig, start};
 use larder::peer::transport::threads::NodeThreads;
-use larder::persistence::save::SaveOptions;
+use larder::persistence::save::{Recipient, SaveOptions};
 use larder::persistence::{file, restart};
 use larder::raft::WriteMode;
 use larder::resp::args::OwnedArgs;
@@ -435,9 +435,9 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     };
     let save = async {
         let stopped = node.ownership().stopped().await;
-        if let Some(path) = hub.config.load().snapshot_path() {
+        if !hub.config.load().dir.is_empty() {
             let options = SaveOptions { pace: SavePace::Full, node: stopped.as_ref(), progress: &|_| Ok(()) };
-            file::save(&hub, &path, options).expect("the disk has room");
+            file::save(&hub, Recipient::Successor, options).expect("the disk has room");
             update(&|process| process.has_saved = true);
         }
     };

@@ -19,7 +19,7 @@ const GUIDE: &str = "docs/guides/kubernetes.md";
 /// Supported Kubernetes releases: the oldest one, and a recent one.
 const RELEASES: [&str; 2] = ["1.30.0", "1.34.0"];
 /// Seconds between the longest shutdown and the end of the grace period.
-const RESERVE_S: i64 = 10;
+const RESERVE_S: i64 = 640;
 
 /// Values that switch everything on.
 const ALL_ON: &str = r#"

@@ -28,7 +28,7 @@ fn a_restart_keeps_the_tier_and_reads_no_values() {
     write(&mut client, "late:", 0..10);
     for _ in 0..2 {
         assert!(server.terminate().success(), "{}", server.output());
-        let snapshot_bytes = fs::metadata(disk.0.path().join("dump.rdb")).expect("a snapshot").len();
+        let snapshot_bytes = fs::metadata(disk.0.path().join("dump.rdb.restart")).expect("a snapshot").len();
         assert!(snapshot_bytes < (KEYS * VALUE_BYTES / 10) as u64, "{snapshot_bytes}");
         (server, client) = disk.start(EAGER);
         assert_eq!(count(&mut client, "flash_disk_reads") + count(&mut client, "flash_written_bytes"), 0);

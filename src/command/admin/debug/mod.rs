@@ -29,6 +29,7 @@ use larder_store::db::{Db, ExpiryUpdate, NewString};
 use larder_store::flash::Fault;
 use larder_store::index::scan::ScanCursor;
 use larder_store::key::Key;
+use larder_store::table::ValueBuffer;
 use larder_store::value::ValueRef;
 
 /// Rows of the command table.
@@ -194,7 +195,7 @@ fn object(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{accessed} lru_seconds_idle:{idle_seconds} entry_bytes:{}",
         encoding_name(db, found),
-        db.plain_value(found, &mut Vec::new()).map_or(0, serialized_length),
+        db.plain_value(found, &mut ValueBuffer::default()).map_or(0, serialized_length),
         db.entry_bytes(found)
     ));
     Ok(())

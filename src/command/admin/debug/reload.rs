@@ -8,6 +8,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::db::{Db, ExpiryUpdate};
 use larder_store::key::Key;
+use larder_store::table::ValueBuffer;
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, Dialect};
 
@@ -29,7 +30,7 @@ pub(crate) fn reload(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 fn reload_one(db: &mut Db, key: &Key<'_>, thresholds: &Thresholds, now_ms: u64) -> Result<(), Error> {
     let Some(found) = db.find(key, now_ms) else { return Ok(()) };
     let mut bytes = Vec::new();
-    let mut buffer = Vec::new();
+    let mut buffer = ValueBuffer::default();
     let Some(value) = db.plain_value(found, &mut buffer) else { return Ok(()) };
     rdb::encode(value, Dialect::Internal, &mut bytes);
     let value = rdb::decode(&bytes, thresholds)

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::acl::check::shown_bytes;
 use crate::admin::info::{InfoContext, InfoText};
 use crate::core::registry;
 
@@ -24,6 +25,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         );
     }
     text.field("connections_moved", context.totals.connections_moved_out);
+    let shown = shown_bytes(context.cx.hub, context.cx.session);
     context.cx.data.for_each_shard(|number, shard| {
         // The shard of an unused database has nothing to show.
         if shard.dbs().next().is_none() {
@@ -35,8 +37,8 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         let mut ghost = 0;
         for (_, db) in shard.dbs() {
             keys += db.entries();
-            bytes += db.used_bytes();
-            free += db.reusable_bytes();
+            bytes += shown(db.used_bytes() as u64);
+            free += shown(db.reusable_bytes() as u64);
             ghost += db.ghost_bytes();
         }
         text.field(

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::acl::check::shown_bytes;
 use crate::admin::info::{InfoContext, InfoText};
 use crate::cache::rule_effects;
 use crate::cluster::{owned_slot_count, reachable_member_count};
@@ -91,8 +92,7 @@ pub(super) fn zeros(text: &mut InfoText, names: &[&str]) {
     }
 }
 
-fn allocator_fields(text: &mut InfoText, resident: u64) {
-    let jemalloc = allocator::bytes();
+fn allocator_fields(text: &mut InfoText, jemalloc: allocator::AllocatorBytes, resident: u64) {
     text.field("allocator_allocated", jemalloc.allocated);
     text.field("allocator_active", jemalloc.active);
     text.field("allocator_resident", jemalloc.resident);
@@ -128,7 +128,8 @@ fn script_fields(text: &mut InfoText, hub: &Hub) {
 pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let keyspace = &hub.keyspace;
-    let used = keyspace.counted_bytes();
+    let shown = shown_bytes(hub, context.cx.session);
+    let used = shown(keyspace.counted_bytes());
     let resident = OS.resident_bytes();
     let mut overhead = 0u64;
     let mut entries = 0u64;
@@ -145,9 +146,9 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("used_memory_human", human(used));
     text.field("used_memory_rss", resident);
     text.field("used_memory_rss_human", human(resident));
-    text.field("used_memory_peak", keyspace.peak_bytes());
-    text.field("used_memory_peak_human", human(keyspace.peak_bytes()));
-    text.field("used_memory_peak_perc", percent(used, keyspace.peak_bytes()));
+    text.field("used_memory_peak", shown(keyspace.peak_bytes()));
+    text.field("used_memory_peak_human", human(shown(keyspace.peak_bytes())));
+    text.field("used_memory_peak_perc", percent(used, shown(keyspace.peak_bytes())));
     text.field("used_memory_overhead", overhead);
     text.field("used_memory_startup", 0);
     text.field("used_memory_dataset", used.saturating_sub(overhead));
@@ -164,9 +165,9 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "mem_fragmentation_bytes",
         resident as i64 - hub.process.resident.accounted_bytes(used) as i64,
     );
-    text.field("mem_reusable_bytes", keyspace.reusable_bytes());
+    text.field("mem_reusable_bytes", shown(keyspace.reusable_bytes()));
     text.field("mem_ledger_clients", hub.clients_bytes());
-    text.field("mem_pinned_bytes", keyspace.pinned_bytes());
+    text.field("mem_pinned_bytes", shown(keyspace.pinned_bytes()));
     text.field("mem_not_counted_for_evict", buffers);
     text.field("mem_clients_normal", buffers);
     text.field("mem_clients_slaves", 0);
@@ -178,20 +179,23 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("active_defrag_running", 0);
     text.field("lazyfree_pending_objects", keyspace.drops_pending());
     text.field("lazyfreed_objects", 0);
-    allocator_fields(text, resident);
+    allocator_fields(text, allocator::bytes().map(shown), resident);
 }
 
 pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let keyspace = &context.cx.hub.keyspace;
-    let stats = keyspace.compression_stats();
+    let shown = shown_bytes(context.cx.hub, context.cx.session);
+    let mut stats = keyspace.compression_stats();
+    stats.stored_bytes = shown(stats.stored_bytes);
     text.field("compression_state", stats.state.name());
     text.field("compressed_values", stats.values);
     text.field("compressed_plain_bytes", stats.plain_bytes);
     text.field("compressed_stored_bytes", stats.stored_bytes);
     // Without compressed values, the ratio is 1.
     text.field("compression_ratio", ratio(stats.plain_bytes.max(1), stats.stored_bytes.max(1)));
-    text.field("used_memory_plain", keyspace.counted_bytes() + stats.saved_bytes());
+    text.field("used_memory_plain", shown(keyspace.counted_bytes()) + stats.saved_bytes());
     text.field("compression_dictionaries", stats.dictionaries);
+    text.field("compression_lacking_bytes", stats.lacking_bytes);
     text.field("compression_dictionary_bytes", stats.dictionary_bytes);
     text.field("compression_trainings", stats.trainings);
     text.field("compression_failed_trainings", stats.failed_trainings);

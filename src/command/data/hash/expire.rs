@@ -17,7 +17,8 @@ use crate::data::access::CreateMissing;
 use crate::data::expire::{ExpireCondition, ExpiryUnit, FIELD_CONDITION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::data::hash::{
-    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, notify_edit, parse_expires_at_ms, parse_fields, require_hash,
+    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, edit_hash, notify_edit, parse_expires_at_ms, parse_fields,
+    require_hash,
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -114,7 +115,7 @@ fn set_fields_expiry(
     require_hash(cx, &key)?;
     let expires_at_ms = parse_expires_at_ms(unit, &args[2], cx.now_ms, command)?;
     let (condition, fields) = parse_condition_and_fields(args.from_index(3))?;
-    let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
+    let edited = edit_hash(cx, &key, CreateMissing::No, |hash, _| {
         let each = |field| set_field_expiry(hash, field, condition, expires_at_ms, now_ms);
         let results: FieldResults = fields.iter().map(each).collect();
         let changed = results.iter().any(|result| [EXPIRY_CHANGED, FIELD_DELETED].contains(result));
@@ -178,7 +179,7 @@ fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let fields = parse_fields(args)?;
-    let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
+    let edited = edit_hash(cx, &key, CreateMissing::No, |hash, _| {
         let each = |field| match hash.as_ref().expires_at_ms(field, now_ms) {
             None => NO_FIELD,
             Some(None) => NO_EXPIRY,

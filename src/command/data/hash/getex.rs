@@ -9,7 +9,9 @@ use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::write_element;
 use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
-use crate::data::hash::{FIELDS, edit_replying, notify_edit, parse_expires_at_ms, require_hash, write_nulls};
+use crate::data::hash::{
+    FIELDS, edit_hash, edit_replying, notify_edit, parse_expires_at_ms, require_hash, write_nulls,
+};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -243,9 +245,8 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     let request = HsetexRequest::parse(args.from_index(2), cx.now_ms)?;
-    let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
-        request.apply(hash, thresholds, now_ms)
-    })?;
+    let edited =
+        edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| request.apply(hash, thresholds, now_ms))?;
     let Some((true, key_outcome)) = edited else {
         cx.reply.integer(0);
         return Ok(());

@@ -6,6 +6,7 @@ use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
+use crate::data::hash::edit_hash;
 use larder_base::num::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
 use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -13,7 +14,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
-use larder_store::value::hash::{FieldExpiryUpdate, Hash};
+use larder_store::value::hash::FieldExpiryUpdate;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -51,7 +52,7 @@ fn update_number<R>(
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     let field = &args[2];
-    let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
+    let edited = edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| {
         let mut changed: smallvec::SmallVec<[u8; 32]> = smallvec::SmallVec::new();
         let mut keep = |text: &[u8]| changed.extend_from_slice(text);
         let result = match hash.as_ref().get(field, now_ms) {

@@ -13,17 +13,19 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::data::access::{KEY, edit_error};
+use crate::data::access::{CreateMissing, KEY, edit_error};
 use crate::data::expire::ExpiryUnit;
+use crate::data::growth;
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
+use larder_store::db::Found;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
-use larder_store::value::ValueType;
 use larder_store::value::hash::Hash;
+use larder_store::value::{Thresholds, ValueType};
 
 pub(crate) mod expire;
 pub(crate) mod getex;
@@ -102,6 +104,45 @@ fn require_hash(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
     }
 }
 
+/// As [`Cx::edit`], for a hash, which may be compressed.
+#[inline]
+fn edit_hash<R>(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    create: CreateMissing,
+    edit: impl FnOnce(&mut Hash, &Thresholds) -> EditOutcome<R>,
+) -> Result<Option<(R, KeyOutcome)>, Error> {
+    let found = cx.data.find(key);
+    if found.is_none() && create == CreateMissing::No {
+        return Ok(None);
+    }
+    let thresholds = cx.thresholds();
+    edit_entry(cx, key, found, |hash, _| edit(hash, &thresholds)).map(Some)
+}
+
+/// Edits a hash, which stays plain afterwards if there is room for that.
+#[inline]
+fn edit_entry<R>(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    found: Option<Found>,
+    edit: impl FnOnce(&mut Hash, &mut Reply) -> EditOutcome<R>,
+) -> Result<(R, KeyOutcome), Error> {
+    let stays_plain = match found.and_then(|found| cx.data.db(key).expansion_bytes(found)) {
+        Some(bytes) => growth::check_expansion(cx, key, bytes)?,
+        None => true,
+    };
+    let now_ms = cx.data.now_ms();
+    let reply = &mut *cx.reply;
+    let db = cx.data.db(key);
+    let edited = db.edit_value(key, found, now_ms, |hash| edit(hash, reply)).map_err(edit_error)?;
+    if !stays_plain {
+        db.compress_edited(key);
+    }
+    db.sweep_after_edit();
+    Ok(edited)
+}
+
 /// Edits the hash under a key while `edit` writes the reply. Returns `None` without a key.
 ///
 /// # Errors
@@ -113,15 +154,7 @@ fn edit_replying<R>(
 ) -> Result<Option<(R, KeyOutcome)>, Error> {
     let Some(found) = cx.data.find_for_update(key) else { return Ok(None) };
     let mark = cx.reply.mark();
-    let now_ms = cx.data.now_ms();
-    let reply = &mut *cx.reply;
-    match cx.data.db(key).edit_value(key, Some(found), now_ms, |hash| edit(hash, reply)) {
-        Ok(edited) => Ok(Some(edited)),
-        Err(error) => {
-            cx.reply.truncate_to(mark);
-            Err(edit_error(error))
-        }
-    }
+    edit_entry(cx, key, Some(found), edit).map(Some).inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
 /// Records the event of a change, and `del` if the key was deleted with its last field.

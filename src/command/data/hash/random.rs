@@ -12,8 +12,8 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_schema::Schema;
+use larder_store::db::PlainHash;
 use larder_store::value::ValueType;
-use larder_store::value::hash::Hash;
 use larder_store::value::listpack::Element;
 
 /// Rows of the command table.
@@ -64,7 +64,9 @@ fn hrandfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len() > 2 {
         return random_fields(cx, args);
     }
-    let field = cx.data.get_value::<Hash>(&key)?.and_then(|hash| hash.random(&mut cx.worker.rng, now_ms));
+    let stored = cx.data.get_hash(&key)?;
+    let field =
+        stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.random(&mut cx.worker.rng, now_ms));
     match field {
         Some((field, _)) => write_element(cx.reply, field),
         None => cx.reply.null(),
@@ -95,7 +97,8 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             write_element(reply, value);
         }
     };
-    let hash = cx.data.get_value::<Hash>(&key)?.filter(|hash| !hash.is_empty(now_ms));
+    let stored = cx.data.get_hash(&key)?;
+    let hash = stored.as_ref().map(PlainHash::fields).filter(|hash| !hash.is_empty(now_ms));
     let rng = &mut cx.worker.rng;
     match (hash, count) {
         (None, _) => cx.reply.array(0),
@@ -120,7 +123,8 @@ fn hscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let position = scan_position(cx, &args[2])?;
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let Some(hash) = cx.data.get_value::<Hash>(&key)? else {
+    let stored = cx.data.get_hash(&key)?;
+    let Some(hash) = stored.as_ref().map(PlainHash::fields) else {
         write_scan(cx.reply, |_| (0, 0));
         return Ok(());
     };

@@ -9,7 +9,7 @@ use crate::data::hash::{INSPECTED_KEY, KEY_AND_FIELD, KEY_ONLY, READ_KEY};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::value::hash::Hash;
+use larder_store::db::PlainHash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -104,7 +104,8 @@ const fn field_spec(
 fn hget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    match cx.data.get_value::<Hash>(&key)?.and_then(|hash| hash.get(&args[2], now_ms)) {
+    let stored = cx.data.get_hash(&key)?;
+    match stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.get(&args[2], now_ms)) {
         Some(value) => write_element(cx.reply, value),
         None => cx.reply.null(),
     }
@@ -114,7 +115,8 @@ fn hget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn hmget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let hash = cx.data.get_value::<Hash>(&key)?;
+    let stored = cx.data.get_hash(&key)?;
+    let hash = stored.as_ref().map(PlainHash::fields);
     let fields = args.from_index(2);
     cx.reply.array(fields.len());
     for field in fields.iter() {
@@ -129,7 +131,8 @@ fn hmget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn hgetall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let Some(hash) = cx.data.get_value::<Hash>(&key)? else {
+    let stored = cx.data.get_hash(&key)?;
+    let Some(hash) = stored.as_ref().map(PlainHash::fields) else {
         cx.reply.map(0);
         return Ok(());
     };
@@ -152,7 +155,8 @@ fn hvals(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn reply_names_or_values(cx: &mut Cx<'_>, args: Args<'_>, names: bool) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let Some(hash) = cx.data.get_value::<Hash>(&key)? else {
+    let stored = cx.data.get_hash(&key)?;
+    let Some(hash) = stored.as_ref().map(PlainHash::fields) else {
         cx.reply.array(0);
         return Ok(());
     };
@@ -166,7 +170,8 @@ fn reply_names_or_values(cx: &mut Cx<'_>, args: Args<'_>, names: bool) -> Result
 fn hlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let fields = cx.data.get_value::<Hash>(&key)?.map_or(0, |hash| hash.len(now_ms));
+    let stored = cx.data.get_hash(&key)?;
+    let fields = stored.as_ref().map(PlainHash::fields).map_or(0, |hash| hash.len(now_ms));
     cx.reply.integer(fields as i64);
     Ok(())
 }
@@ -174,7 +179,8 @@ fn hlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn hexists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let value = cx.data.get_value::<Hash>(&key)?.and_then(|hash| hash.get(&args[2], now_ms));
+    let stored = cx.data.get_hash(&key)?;
+    let value = stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.get(&args[2], now_ms));
     cx.reply.integer(i64::from(value.is_some()));
     Ok(())
 }
@@ -182,7 +188,8 @@ fn hexists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn hstrlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let value = cx.data.get_value::<Hash>(&key)?.and_then(|hash| hash.get(&args[2], now_ms));
+    let stored = cx.data.get_hash(&key)?;
+    let value = stored.as_ref().map(PlainHash::fields).and_then(|hash| hash.get(&args[2], now_ms));
     cx.reply.integer(value.map_or(0, |value| value.len() as i64));
     Ok(())
 }

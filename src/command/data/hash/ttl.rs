@@ -9,7 +9,7 @@ use crate::data::hash::{KEY_AND_FIELDS, READ_KEY, parse_fields};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::value::hash::Hash;
+use larder_store::db::PlainHash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -68,7 +68,8 @@ fn hpexpiretime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn reply_expiry(cx: &mut Cx<'_>, args: Args<'_>, convert: impl Fn(u64, u64) -> u64) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let hash = cx.data.get_value::<Hash>(&key)?;
+    let stored = cx.data.get_hash(&key)?;
+    let hash = stored.as_ref().map(PlainHash::fields);
     let fields = parse_fields(args)?;
     cx.reply.array(fields.len());
     for field in fields.iter() {

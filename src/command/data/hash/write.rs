@@ -8,14 +8,15 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::write_element;
 use crate::data::hash::{
-    CHANGED_KEY, KEY_AND_FIELDS, edit_replying, notify_edit, parse_fields, require_hash, write_nulls,
+    CHANGED_KEY, KEY_AND_FIELDS, edit_hash, edit_replying, notify_edit, parse_fields, require_hash,
+    write_nulls,
 };
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
-use larder_store::value::hash::{FieldExpiryUpdate, Hash};
+use larder_store::value::hash::FieldExpiryUpdate;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -104,7 +105,7 @@ fn set_fields(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<
     }
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
-    let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
+    let edited = edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| {
         let mut added = 0;
         let mut words = pairs.iter();
         while let (Some(field), Some(value)) = (words.next(), words.next()) {
@@ -122,7 +123,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.data.now_ms();
     let field = &args[2];
     let value = &args[3];
-    let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
+    let edited = edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| {
         if hash.as_ref().get(field, now_ms).is_some() {
             return EditOutcome::unchanged(false);
         }
@@ -141,7 +142,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
-    let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
+    let edited = edit_hash(cx, &key, CreateMissing::No, |hash, _| {
         let mut removed_total = 0u64;
         let mut visible = 0u64;
         for field in args.from_index(2).iter() {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::core::data::Data;
 use larder_base::num::IntegerText;
-use larder_store::value::ValueRef;
+use larder_store::db::PlainHash;
 use larder_store::value::listpack::Element;
 
 /// Longest decimal form of an integer.
@@ -110,7 +110,9 @@ impl Lookups {
                 Cow::Owned(bytes) => TextRef::Expanded(bytes.into()),
             });
         };
-        let ValueRef::Hash(hash) = db?.collection(found?)? else { return None };
-        hash.get(field, data.now_ms()).map(TextRef::from)
+        match db?.hash(found?)? {
+            PlainHash::Stored(hash) => hash.get(field, data.now_ms()).map(TextRef::from),
+            expanded => Some(TextRef::Expanded(expanded.fields().get(field, data.now_ms())?.to_vec().into())),
+        }
     }
 }

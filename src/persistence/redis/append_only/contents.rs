@@ -16,6 +16,7 @@ use larder_hub::Hub;
 use larder_rdb::reader::BatchReader;
 use larder_resp::args::OwnedArgs;
 use larder_store::index::scan::ScanCursor;
+use larder_store::table::ValueBuffer;
 use larder_store::value::digest::{of_bytes, of_whole_value};
 
 /// Bytes of one read.
@@ -99,8 +100,9 @@ fn take_keys(hub: &Hub) -> u64 {
                 for name in &names {
                     let Some(found) = db.peek(&hub.keyspace.map_of(number).key(name)) else { continue };
                     let key = of_bytes(SEED, number as u64, name);
-                    let value =
-                        db.plain_value(found, &mut Vec::new()).map_or(0, |value| of_whole_value(value, key));
+                    let value = db
+                        .plain_value(found, &mut ValueBuffer::default())
+                        .map_or(0, |value| of_whole_value(value, key));
                     let expires_at_ms = db.expires_at_ms(found).unwrap_or(0);
                     sum = sum.wrapping_add(of_bytes(key, value, &expires_at_ms.to_le_bytes()));
                 }

@@ -110,7 +110,7 @@ impl Files {
         if env::var_os(UPGRADE_VARIABLE).is_some() {
             return None;
         }
-        let snapshot = config.snapshot_path()?;
+        let snapshot = crate::load::latest_path(config)?;
         // Without `appendonly yes`, only outdated keys would do harm. A cluster node loads no snapshot of a Redis.
         if names.request.is_none() && (config.is_clustered() || !snapshot.exists()) {
             return None;

@@ -16,6 +16,7 @@ use crate::expiry::active::ActiveExpiry;
 use crate::index::ScanPosition;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
+use crate::table::ValueBuffer;
 use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::{ApplyError, IncomingSlots};
 use crate::transfer::record::{PART_BYTES, Record, RecordError};
@@ -72,7 +73,7 @@ pub(crate) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
             let kept_until_ms = expires_at_ms.map(|ms| ms + u64::from(attributes.stale_seconds()) * 1000);
             let value = (
                 [
-                    &content(db.plain_value(found, &mut Vec::new()).expect("it is intact")),
+                    &content(db.plain_value(found, &mut ValueBuffer::default()).expect("it is intact")),
                     attributes.as_bytes(),
                 ]
                 .concat(),

@@ -651,6 +651,7 @@ fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
             || expiry.all(|element| matches!(element, Element::Int(expires_at_ms) if expires_at_ms >= 0)))
 }
 
+mod flat;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -89,7 +89,7 @@ pub(super) fn encode_elements(value: &Value, dialect: Dialect, from: u64, out: &
             let mut at = from;
             loop {
                 at = set.scan(at, elements_per_step(value, set.len()), |member| {
-                    put_element(&mut body, member);
+                    dialect.put_element(&mut body, member);
                     count += 1;
                 });
                 if at == 0 || is_full(count, &body) {
@@ -100,7 +100,7 @@ pub(super) fn encode_elements(value: &Value, dialect: Dialect, from: u64, out: &
         ValueRef::Hash(hash) => {
             let layout = FieldLayout::of(hash, dialect);
             layout.put_head(&mut head);
-            encode_fields(value, hash, layout, from, &mut body)
+            encode_fields(value, hash, dialect, from, &mut body)
         }
         ValueRef::Str(_) | ValueRef::List(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => return None,
     };
@@ -142,7 +142,7 @@ pub(super) fn encode_members(
 fn encode_fields(
     value: &Value,
     hash: HashRef<'_>,
-    layout: FieldLayout,
+    dialect: Dialect,
     from: u64,
     body: &mut Vec<u8>,
 ) -> (u64, Option<u64>) {
@@ -150,9 +150,10 @@ fn encode_fields(
     let mut at = from;
     // At time 0 no field has expired.
     let fields = hash.len(0);
+    let layout = FieldLayout::of(hash, dialect);
     loop {
         at = hash.scan_fields(at, elements_per_step(value, fields), |name, value, expires_at_ms| {
-            layout.put_field(body, name, value, expires_at_ms);
+            layout.put_field(dialect, body, name, value, expires_at_ms);
             count += 1;
         });
         if at == 0 || is_full(count, body) {

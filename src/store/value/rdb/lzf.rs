@@ -1,11 +1,71 @@
-//! LZF decompression, for strings that Redis compressed. Larder never compresses.
+//! LZF, by which RDB files compress their strings. Its only established crate is deprecated.
 //!
 //! A control byte below 32 is followed by that many literal bytes plus one. Any other control byte begins a back
 //! reference. It holds a length of three bits, extended by a byte if all are set, and a distance of thirteen bits.
 //! The reference copies two bytes more than its length.
 
+use std::cell::RefCell;
+
 /// Upper bound of the expansion per input byte.
 pub(super) const EXPANSION_MAX: usize = 132;
+
+/// No reference crosses the end of a block, so the blocks of a string can be compressed one by one.
+pub(super) const BLOCK_BYTES: usize = 1 << u16::BITS;
+const LITERALS_MAX: usize = 32;
+const DISTANCE_MAX: usize = 1 << 13;
+const MATCH_MIN: usize = 3;
+const MATCH_MAX: usize = 2 + 7 + 255;
+/// After this many bytes without a match, the search takes longer steps. So random data costs little.
+const MISSES_PER_STEP: usize = 64;
+
+thread_local! {
+    /// The last position of each hash of three bytes. It is cleared only as far as a block needs it.
+    static POSITIONS: RefCell<Vec<u16>> = RefCell::default();
+}
+
+/// Appends the compressed form of `bytes`, which may be a 32nd longer.
+pub(super) fn compress(bytes: &[u8], out: &mut Vec<u8>) {
+    for block in bytes.chunks(BLOCK_BYTES) {
+        POSITIONS.with_borrow_mut(|positions| compress_block(block, positions, out));
+    }
+}
+
+fn compress_block(block: &[u8], positions: &mut Vec<u16>, out: &mut Vec<u8>) {
+    positions.clear();
+    positions.resize(2 * block.len().min(DISTANCE_MAX).next_power_of_two(), 0);
+    let shift = u32::BITS - positions.len().ilog2();
+    let mut done = 0;
+    let mut at = 0;
+    while let Some(&[first, second, third]) = block.get(at..at + MATCH_MIN) {
+        // This is Fibonacci hashing.
+        let hash = u32::from_le_bytes([first, second, third, 0]).wrapping_mul(0x9E37_79B1) >> shift;
+        let earlier = usize::from(std::mem::replace(&mut positions[hash as usize], at as u16));
+        if !(1..=DISTANCE_MAX).contains(&(at - earlier))
+            || !block[earlier..].starts_with(&[first, second, third])
+        {
+            at += 1 + (at - done) / MISSES_PER_STEP;
+            continue;
+        }
+        let pairs = block[at..].iter().zip(&block[earlier..]).take(MATCH_MAX);
+        let length = pairs.take_while(|(own, other)| own == other).count();
+        put_literals(&block[done..at], out);
+        let [high, low] = ((at - earlier - 1) as u16).to_be_bytes();
+        match length - 2 {
+            count @ ..7 => out.extend_from_slice(&[(count as u8) << 5 | high, low]),
+            count => out.extend_from_slice(&[7 << 5 | high, (count - 7) as u8, low]),
+        }
+        at += length;
+        done = at;
+    }
+    put_literals(&block[done..], out);
+}
+
+fn put_literals(bytes: &[u8], out: &mut Vec<u8>) {
+    for literals in bytes.chunks(LITERALS_MAX) {
+        out.push(literals.len() as u8 - 1);
+        out.extend_from_slice(literals);
+    }
+}
 
 /// Decompresses `bytes`. Returns `None` unless the result is exactly `length` bytes long.
 pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
@@ -51,7 +111,22 @@ pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::decompress;
+    use larder_base::rng::Rng;
+
+    use super::{compress, decompress};
+
+    #[test]
+    fn any_bytes_survive_compression() {
+        let mut rng = Rng::seeded(1);
+        for letters in [1, 2, 16, 256] {
+            for length in (0..300).chain([8193, 65_535, 65_537, 200_000]) {
+                let bytes: Vec<u8> = (0..length).map(|_| rng.below(letters) as u8).collect();
+                let mut compressed = Vec::new();
+                compress(&bytes, &mut compressed);
+                assert_eq!(decompress(&compressed, length), Some(bytes));
+            }
+        }
+    }
 
     #[test]
     fn compressed_bytes_are_restored() {

@@ -41,6 +41,9 @@ pub enum Dialect {
     Redis,
     /// The same, but only Valkey 9 and later read hashes with field TTLs.
     Valkey,
+    /// As these two, with LZF for the strings that shrink (`rdbcompression yes`).
+    RedisLzf,
+    ValkeyLzf,
     /// Nodes of this version and later; encodes without any loss.
     Internal,
 }
@@ -92,6 +95,8 @@ pub mod kind {
     pub(crate) const STREAM_PART: u8 = 200;
     /// Changes of a list, sent between nodes only.
     pub(crate) const LIST_EDIT: u8 = 201;
+    /// A compressed string or hash as the store has it, in a restart file only.
+    pub const COMPRESSED: u8 = 202;
 
     /// Whether a type is one of a hash with field TTLs.
     pub fn has_field_ttls(kind: u8) -> bool {
@@ -101,6 +106,8 @@ pub mod kind {
 
 /// Bytes of an RDB file that begin other items than keys (`RDB_OPCODE_…` in Redis).
 pub mod opcode {
+    /// The next key was edited, and stays plain. Only Larder's restart file has this.
+    pub const RAW: u8 = 203;
     /// Sizes of a slot, as a hint for the reader.
     pub const SLOT_INFO: u8 = 244;
     /// Source of a function library.

@@ -32,7 +32,7 @@ pub struct MalformedValue;
 /// [`MalformedValue`] if the bytes are invalid or an empty collection.
 pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedValue> {
     let (kind, body) = bytes.split_first().ok_or(MalformedValue)?;
-    decode_body(*kind, body, thresholds)
+    read_body(*kind, RdbReader::new(body), thresholds)
 }
 
 /// As [`decode`], for a body that is apart from its type byte, as in an RDB file.
@@ -40,7 +40,11 @@ pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedV
 /// # Errors
 /// As for [`decode`].
 pub fn decode_body(kind: u8, body: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedValue> {
-    let mut reader = RdbReader::new(body);
+    // A file may have a collection of any size. The length of its body still bounds the expansion.
+    read_body(kind, RdbReader { decompressed_left: usize::MAX, ..RdbReader::new(body) }, thresholds)
+}
+
+fn read_body(kind: u8, mut reader: RdbReader<'_>, thresholds: &Thresholds) -> Result<Value, MalformedValue> {
     let value = match kind {
         kind::STRING => Value::Str(reader.string()?.into_owned().into()),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {

@@ -3,7 +3,7 @@
 
 use super::chunked::{PART_BYTES, PartStart, encode_elements, encode_members};
 use super::read::RdbReader;
-use super::write::{put_length, put_string};
+use super::write::put_length;
 use super::{Dialect, container, encode, kind, streams};
 use crate::value::{Value, ValueRef};
 
@@ -47,7 +47,7 @@ pub fn encode_step(
         ValueRef::Stream(stream) => {
             return streams::encode_from(stream, dialect, node, NODES_BYTES, out).map(StepStart::Node);
         }
-        ValueRef::List(_) => return encode_nodes(value, node, out).map(StepStart::Node),
+        ValueRef::List(_) => return encode_nodes(value, dialect, node, out).map(StepStart::Node),
         string @ ValueRef::Str(_) => {
             encode(string, dialect, out);
             return None;
@@ -67,19 +67,20 @@ pub fn encode_step(
 }
 
 /// Encodes nodes of a list from the number `from` on. Returns the number of the next one.
-fn encode_nodes(value: &Value, from: usize, out: &mut Vec<u8>) -> Option<usize> {
+fn encode_nodes(value: &Value, dialect: Dialect, from: usize, out: &mut Vec<u8>) -> Option<usize> {
     let ValueRef::List(list) = value.as_ref() else { return None };
-    let start = out.len();
+    let mut plain_bytes = 0;
     if from == 0 {
         out.push(kind::LIST_QUICKLIST_2);
         put_length(out, list.packs().count() as u64);
     }
     for (number, pack) in list.packs().enumerate().skip(from) {
-        if out.len() - start >= NODES_BYTES {
+        if plain_bytes >= NODES_BYTES {
             return Some(number);
         }
         put_length(out, container::PACKED);
-        put_string(out, pack.bytes());
+        dialect.put_string(out, pack.bytes());
+        plain_bytes += pack.bytes().len();
     }
     None
 }

@@ -42,7 +42,7 @@ pub(super) fn encode_from(
             return Some(number);
         }
         put_string(out, &master.to_bytes());
-        put_string(out, node.as_pack().bytes());
+        dialect.put_string(out, node.as_pack().bytes());
     }
     put_meta(entries.length(), meta, out);
     put_length(out, stream.groups_len() as u64);

@@ -1,6 +1,6 @@
 //! Encodes values. Packed values are copied as they are if the reader supports their encoding.
 
-use super::{Dialect, container, kind, mark, streams, string};
+use super::{Dialect, container, kind, lzf, mark, streams, string};
 use crate::value::ValueRef;
 use crate::value::hash::HashRef;
 use crate::value::listpack::Element;
@@ -10,32 +10,111 @@ use larder_base::num::parse_i64;
 
 /// Longest text to try as a 32-bit integer.
 const INTEGER_TEXT_MAX: usize = 11;
+/// As in Redis, LZF is tried for longer strings, and must save this much.
+const LZF_PLAIN_MAX: usize = 20;
+const LZF_GAIN_MIN: usize = 4;
+
+impl Dialect {
+    /// The same dialect with LZF, if it has such a form.
+    pub fn with_lzf(self) -> Self {
+        match self {
+            Self::Redis => Self::RedisLzf,
+            Self::Valkey => Self::ValkeyLzf,
+            other => other,
+        }
+    }
+
+    pub(crate) fn has_lzf(self) -> bool {
+        matches!(self, Self::RedisLzf | Self::ValkeyLzf)
+    }
+
+    /// As [`put_string`], with LZF if this dialect has it.
+    pub(super) fn put_string(self, out: &mut Vec<u8>, bytes: &[u8]) {
+        if !self.has_lzf() || bytes.len() <= LZF_PLAIN_MAX {
+            return put_string(out, bytes);
+        }
+        let start = out.len();
+        lzf::compress(bytes, out);
+        let end = out.len();
+        if put_lzf_head(out, end - start, bytes.len()) {
+            out[start..].rotate_left(end - start);
+        } else {
+            out.truncate(start);
+            put_string(out, bytes);
+        }
+    }
+
+    /// As [`put_element`], with LZF if this dialect has it.
+    pub(super) fn put_element(self, out: &mut Vec<u8>, element: Element<'_>) {
+        match element {
+            Element::Bytes(bytes) => self.put_string(out, bytes),
+            number => put_element(out, number),
+        }
+    }
+
+    /// As [`Self::put_string`], with little memory. The head has the compressed length, so the string is compressed twice.
+    pub(crate) fn write_long_string<E>(
+        self,
+        bytes: &[u8],
+        write: &mut impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let blocks = bytes.chunks(lzf::BLOCK_BYTES).map(|block| {
+            let mut compressed = Vec::new();
+            lzf::compress(block, &mut compressed);
+            compressed
+        });
+        let mut head = Vec::new();
+        if !self.has_lzf()
+            || !put_lzf_head(&mut head, blocks.clone().map(|block| block.len()).sum(), bytes.len())
+        {
+            put_length(&mut head, bytes.len() as u64);
+            write(&head)?;
+            return write(bytes);
+        }
+        write(&head)?;
+        for block in blocks {
+            write(&block)?;
+        }
+        Ok(())
+    }
+}
+
+/// Encodes the head of a compressed string. Returns false if that does not shrink enough.
+fn put_lzf_head(out: &mut Vec<u8>, compressed_bytes: usize, plain_bytes: usize) -> bool {
+    let shrinks = compressed_bytes + LZF_GAIN_MIN <= plain_bytes;
+    if shrinks {
+        out.push(mark::ENCODED | string::LZF);
+        put_length(out, compressed_bytes as u64);
+        put_length(out, plain_bytes as u64);
+    }
+    shrinks
+}
 
 /// Encodes a value as type byte and body.
 pub fn encode(value: ValueRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
     match value {
         ValueRef::Str(bytes) => {
             out.push(kind::STRING);
-            put_string(out, bytes);
+            dialect.put_string(out, bytes);
         }
         ValueRef::List(list) => {
             out.push(kind::LIST_QUICKLIST_2);
             put_length(out, list.packs().count() as u64);
             for pack in list.packs() {
                 put_length(out, container::PACKED);
-                put_string(out, pack.bytes());
+                dialect.put_string(out, pack.bytes());
             }
         }
         ValueRef::Set(set) => encode_set(set, dialect, out),
         ValueRef::SortedSet(SortedSetRef::Packed(pack)) => {
             out.push(kind::ZSET_LISTPACK);
-            put_string(out, pack.bytes());
+            dialect.put_string(out, pack.bytes());
         }
         ValueRef::SortedSet(set) => {
             out.push(kind::ZSET_2);
             put_length(out, set.len() as u64);
             for (member, score) in set.iter() {
-                put_element(out, member);
+                dialect.put_element(out, member);
                 out.extend_from_slice(&score.to_le_bytes());
             }
         }
@@ -48,17 +127,17 @@ fn encode_set(set: SetRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
     match (set, dialect) {
         (SetRef::Ints(ints), _) => {
             out.push(kind::SET_INTSET);
-            put_string(out, &ints.to_bytes());
+            dialect.put_string(out, &ints.to_bytes());
         }
         (SetRef::Packed(pack), Dialect::Internal) => {
             out.push(kind::SET_LISTPACK);
-            put_string(out, pack.bytes());
+            dialect.put_string(out, pack.bytes());
         }
         (set, _) => {
             out.push(kind::SET);
             put_length(out, set.len() as u64);
             for member in set.iter() {
-                put_element(out, member);
+                dialect.put_element(out, member);
             }
         }
     }
@@ -68,12 +147,12 @@ fn encode_hash(hash: HashRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
     match (hash, FieldLayout::of(hash, dialect)) {
         (HashRef::Packed(pack), _) => {
             out.push(kind::HASH_LISTPACK);
-            put_string(out, pack.bytes());
+            dialect.put_string(out, pack.bytes());
         }
         (HashRef::WithTtl(pack), FieldLayout::TtlFirst { first_ms }) => {
             out.push(kind::HASH_LISTPACK_EX);
             out.extend_from_slice(&first_ms.to_le_bytes());
-            put_string(out, pack.bytes());
+            dialect.put_string(out, pack.bytes());
         }
         (_, layout) => {
             layout.put_head(out);
@@ -81,7 +160,7 @@ fn encode_hash(hash: HashRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
             hash.for_each_field(|_, _, _| count += 1);
             put_length(out, count);
             hash.for_each_field(|name, value, expires_at_ms| {
-                layout.put_field(out, name, value, expires_at_ms)
+                layout.put_field(dialect, out, name, value, expires_at_ms)
             });
         }
     }
@@ -103,7 +182,7 @@ impl FieldLayout {
     pub(super) fn of(hash: HashRef<'_>, dialect: Dialect) -> Self {
         match hash.next_expiry_ms() {
             None => Self::WithoutTtl,
-            Some(_) if dialect == Dialect::Valkey => Self::TtlLast,
+            Some(_) if matches!(dialect, Dialect::Valkey | Dialect::ValkeyLzf) => Self::TtlLast,
             Some(first_ms) => Self::TtlFirst { first_ms },
         }
     }
@@ -122,6 +201,7 @@ impl FieldLayout {
 
     pub(super) fn put_field(
         self,
+        dialect: Dialect,
         out: &mut Vec<u8>,
         name: Element<'_>,
         value: Element<'_>,
@@ -130,8 +210,8 @@ impl FieldLayout {
         if let Self::TtlFirst { first_ms } = self {
             put_length(out, expires_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(first_ms) + 1));
         }
-        put_element(out, name);
-        put_element(out, value);
+        dialect.put_element(out, name);
+        dialect.put_element(out, value);
         if let Self::TtlLast = self {
             out.extend_from_slice(&expires_at_ms.unwrap_or(u64::MAX).to_le_bytes());
         }

@@ -1,5 +1,8 @@
 //! Compression on one server: when it begins, how much more fits, what turns it off, and what sizes reveal.
 
+mod hashes;
+mod room;
+
 use std::ops::Range;
 use std::os::unix::fs::symlink;
 
@@ -37,7 +40,7 @@ fn is_compressed(client: &mut Client, kind: Kind, number: usize) -> bool {
 }
 
 #[test]
-fn auto_begins_at_half_of_the_limit_and_holds_more_keys() {
+fn auto_trains_at_half_of_the_limit_and_compresses_near_it() {
     let server = Server::start(SMALL_SERVER);
     let mut client = server.connect();
     Kind::Order.write(&mut client, 0..FEW);
@@ -47,7 +50,9 @@ fn auto_begins_at_half_of_the_limit_and_holds_more_keys() {
 
     // These take two thirds of the limit, so the training does not wait for a full cache.
     Kind::Order.write(&mut client, FEW..2 * FEW);
-    wait_until_compressed(&mut client, 2 * FEW);
+    wait_until("the dictionary is ready", || info(&mut client, "compression_state") == "ready");
+    Kind::Order.write(&mut client, 0..FEW);
+    assert_eq!(steady("the compressed values", || count(&mut client, "compressed_values") as i64), 0);
     let written = Kind::Order.fill(&mut client);
     let held = Kind::Order.verify(&mut client, 0..written);
 
@@ -196,6 +201,28 @@ fn memory_usage_does_not_confirm_a_guessed_token() {
         assert_eq!(right, wrong, "session {number}");
         // A plain entry may lie in a cell that is a sixteenth too large.
         assert!((right..=right + right / 16).contains(&plain_bytes), "{right} and {plain_bytes} bytes");
+    }
+}
+
+#[test]
+fn a_restricted_user_sees_no_exact_sum_of_stored_bytes() {
+    let (server, mut client) = with_compressed(Kind::Session);
+    client.check("ACL SETUSER guest on nopass ~guess +@all", "OK");
+    let mut guest = server.connect();
+    guest.check("AUTH guest any", "OK");
+    for field in [
+        "used_memory",
+        "used_memory_peak",
+        "mem_reusable_bytes",
+        "compressed_stored_bytes",
+        "allocator_allocated",
+    ] {
+        assert_eq!(count(&mut guest, field) % (1 << 20), 0, "{field}");
+    }
+    for pair in guest.line("MEMORY STATS").items().chunks(2) {
+        if ["total.allocated", "reusable.bytes"].contains(&pair[0].text().as_str()) {
+            assert_eq!(pair[1].integer() % (1 << 20), 0, "{}", pair[0]);
+        }
     }
 }
 

@@ -1,0 +1,86 @@
+//! Estimates from a sample which part of the memory does not shrink, and why.
+
+use super::codec::PLAIN_BYTES_MAX;
+use super::compressor::PLAIN_BYTES_MIN;
+use super::sweep::plain_bytes;
+use crate::db::Db;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
+use crate::memory::arena::Handle;
+use larder_base::rng::Rng;
+
+/// The draws for all shards together, and those under one hold of a lock.
+const DRAWS: usize = 8192;
+const DRAWS_PER_STEP: usize = 16;
+
+/// The memory that compression cannot reduce, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Obstacles {
+    /// Lists, sets, sorted sets, streams, hashes with field TTLs, and values of more than 128 KB.
+    pub large_bytes: u64,
+    /// Plain values that look like random bytes.
+    pub random_bytes: u64,
+    /// Keys with `COMPRESS no`.
+    pub exempt_bytes: u64,
+}
+
+/// Whether the middle of a value has about as many different bytes as random data. Of 64 random bytes, 57 differ on average. Text
+/// and serialized objects have up to about 40.
+fn looks_random(value: &[u8]) -> bool {
+    const DIFFERENT_MIN: usize = 48;
+    let mut is_seen = [false; 256];
+    for byte in &value[(value.len() - PLAIN_BYTES_MIN) / 2..][..PLAIN_BYTES_MIN] {
+        is_seen[usize::from(*byte)] = true;
+    }
+    is_seen.iter().filter(|is_seen| **is_seen).count() >= DIFFERENT_MIN
+}
+
+impl Obstacles {
+    /// Adds a drawn entry, which stands for `weight` entries. Returns their memory, or 0 if they are large.
+    fn add(&mut self, db: &Db, handle: Handle, weight: f64) -> u64 {
+        let table = &db.table;
+        let bytes = (table.footprint(handle) as f64 * weight) as u64;
+        if db.compressor.is_exempt(table.key(handle)) {
+            self.exempt_bytes += bytes;
+        } else if table.compressed(handle).is_none() && table.cold(handle).is_none() {
+            match plain_bytes(table, handle, &mut Vec::new()) {
+                Some(plain) if plain.len() < PLAIN_BYTES_MIN => {}
+                Some(plain) if plain.len() <= PLAIN_BYTES_MAX => {
+                    if looks_random(plain) {
+                        self.random_bytes += bytes;
+                    }
+                }
+                _ => return 0,
+            }
+        }
+        bytes
+    }
+}
+
+impl Keyspace {
+    /// Draws the sample. The caller must hold no lock.
+    pub fn compression_obstacles(&self) -> Obstacles {
+        let mut obstacles = Obstacles::default();
+        let mut rng = Rng::seeded(0);
+        let steps = (DRAWS / DRAWS_PER_STEP).div_ceil(self.shards());
+        let mut all_bytes = 0;
+        let mut small_bytes = 0;
+        for number in (0..self.shards()).cycle().take(steps * self.shards()) {
+            let Some(shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { continue };
+            for (_, db) in shard.dbs() {
+                let drawn: Vec<Handle> =
+                    (0..DRAWS_PER_STEP).filter_map(|_| db.table.arena.sample(&mut rng)).collect();
+                let weight = db.table.index.entries() as f64 / (steps * drawn.len().max(1)) as f64;
+                if !drawn.is_empty() {
+                    all_bytes +=
+                        db.used_bytes().saturating_sub(db.reusable_bytes() + db.overhead_bytes()) / steps;
+                }
+                for handle in drawn {
+                    small_bytes += obstacles.add(db, handle, weight);
+                }
+            }
+        }
+        // A sample of keys would miss a few huge collections, so they are what remains.
+        obstacles.large_bytes = (all_bytes as u64).saturating_sub(small_bytes);
+        obstacles
+    }
+}

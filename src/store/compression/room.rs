@@ -1,0 +1,179 @@
+//! Compression as the first way to make room: when it begins, and the sweep in place of an eviction or a refusal.
+//!
+//! With [`Mode::Auto`](super::Mode::Auto), it begins in the last eighth of the limit, or at any other shortage. It ends when the data would
+//! fit into four fifths without it.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::sweep::Sweeper;
+use crate::keyspace::guard::ShardGuard;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
+use crate::shard_set::ShardSet;
+
+/// The share of the limit below which the plain data needs no compression.
+const ROOMY_PERCENT: i64 = 80;
+/// Compression lasts at least this long, because each beginning costs a sweep.
+const ACTIVE_MIN_MS: u64 = 60_000;
+
+impl Keyspace {
+    /// Reports a shortage of memory, so that compression begins if it has not. It locks no shard.
+    #[inline]
+    pub fn require_compression(&self) {
+        if self.compression.is_dormant.load(Relaxed) {
+            self.activate();
+        }
+    }
+
+    #[cold]
+    fn activate(&self) {
+        let mut state = self.compression.state.lock();
+        if !state.setting.is_active {
+            state.needed_since_ms = Some(state.now_ms);
+            state.schedule.assume_drift();
+            self.compression.is_evicting.store(false, Relaxed);
+            self.renew_setting(&mut state);
+        }
+    }
+
+    /// Whether data of this plain size leaves so much room that it needs no compression.
+    pub(super) fn is_roomy(&self, plain_bytes: u64) -> bool {
+        plain_bytes < (self.ledger.budget().limit / 100 * ROOMY_PERCENT).cast_unsigned()
+    }
+
+    /// Begins or ends compression by the amount of data. Each tick calls it.
+    pub(super) fn follow_need(&self) {
+        self.compression.is_exhausted.store(false, Relaxed);
+        let budget = self.ledger.budget();
+        if budget.is_nearly_full() || self.fills_pinned_share(budget.allowance() as usize) {
+            return self.require_compression();
+        }
+        if self.compression.is_dormant.load(Relaxed)
+            || self.compression.has_work()
+            || !self.is_roomy(self.plain_bytes())
+        {
+            return;
+        }
+        let mut state = self.compression.state.lock();
+        let now_ms = state.now_ms;
+        if state.needed_since_ms.take_if(|since_ms| now_ms.abs_diff(*since_ms) >= ACTIVE_MIN_MS).is_some() {
+            self.renew_setting(&mut state);
+        }
+    }
+
+    /// Lets compression go before eviction once more, before the limit changes to `limit`.
+    pub(crate) fn prepare_for_limit(&self, limit: i64) {
+        self.compression.lowered_bytes.store((self.ledger.data_bytes() - limit).max(0), Relaxed);
+        self.compression.is_evicting.store(false, Relaxed);
+    }
+
+    /// The bytes by which the sweep may let values grow. It must not take the room of writes that
+    /// cannot evict.
+    fn room_to_expand(&self) -> i64 {
+        let budget = self.ledger.budget();
+        if self.fills_pinned_share(budget.last_eighth() as usize) {
+            0
+        } else if self.evicts_any_key() {
+            budget.overdraft() / 2 - budget.excess()
+        } else {
+            -budget.last_eighth() - budget.excess()
+        }
+    }
+
+    /// Begins to compress the edited hashes, too, because a write would be refused otherwise. Returns whether a sweep has work.
+    /// The caller must hold no lock.
+    pub(crate) fn hurry_sweep(&self) -> bool {
+        let compression = &self.compression;
+        if compression.is_sweeping() || compression.is_exhausted.load(Relaxed) {
+            return compression.is_sweeping();
+        }
+        for number in 0..self.shards() {
+            let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { continue };
+            for db in shard.dbs_mut() {
+                if Sweeper::new(db).hurry() {
+                    compression.sweeping.insert(number);
+                }
+            }
+        }
+        let has_work = compression.is_sweeping();
+        compression.is_exhausted.store(!has_work, Relaxed);
+        has_work
+    }
+
+    /// The part of a shard's maintenance: follows the setting, and runs a slice of the sweep. Returns whether work remains.
+    pub(crate) fn sweep_slice(&self, shard: &mut ShardGuard<'_>) -> bool {
+        let number = shard.number();
+        self.update_shard(number, shard);
+        let room_bytes = self.room_to_expand();
+        let mut has_work = false;
+        for db in shard.dbs_mut() {
+            // A sweep visits all entries, so it waits for more than a little room.
+            if db.compressor.backlog.lacking_bytes > 0
+                && db.compressor.sweep.is_none()
+                && room_bytes > self.ledger.budget().last_eighth() / 4
+            {
+                Sweeper::new(db).restart();
+            }
+            has_work = has_work || Sweeper::new(db).slice(room_bytes > 0);
+        }
+        let sweeping = &self.compression.sweeping;
+        if !has_work && sweeping.contains(number) {
+            sweeping.take(ShardSet::of(number));
+            // This publishes the last slice, and starts again if a dictionary has come in between.
+            self.update_shard(number, shard);
+        }
+        has_work || sweeping.contains(number)
+    }
+
+    /// Sweeps in place of an eviction, for at most `slices`, until `excess_bytes` is no longer positive. Returns
+    /// whether the write may go on without an eviction.
+    #[inline(never)]
+    pub(crate) fn sweep_for<'a>(
+        &'a self,
+        own: usize,
+        slices: usize,
+        excess_bytes: &dyn Fn() -> i64,
+        lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
+    ) -> bool {
+        let mut busy = ShardSet::EMPTY;
+        for _ in 0..slices {
+            let budget = self.ledger.budget();
+            let excess = budget.excess().max(0);
+            let lowered_bytes = self.compression.lowered_bytes.fetch_min(excess, Relaxed).min(excess);
+            let tolerated_bytes = self.compression.bytes().cast_signed() + budget.allowance() + lowered_bytes;
+            // The sweep does not keep up with the writes.
+            if budget.excess() > budget.overdraft() + tolerated_bytes {
+                return false;
+            }
+            let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {
+                // A training, or the sweep of a busy shard, will free the memory a little later.
+                return self.compression.spares_keys() && !self.lacks_room_for_clients();
+            };
+            let Some(mut shard) = lock(number) else {
+                busy.insert(number);
+                continue;
+            };
+            shard.exact = true;
+            // A slab with some values that do not shrink becomes free only if these move.
+            if self.ledger.is_fragmented() {
+                shard.defrag_if_sparse();
+            }
+            self.sweep_slice(&mut shard);
+            drop(shard);
+            if excess_bytes() <= 0 {
+                break;
+            }
+        }
+        !self.lacks_room_for_clients()
+    }
+
+    /// Whether clients have taken memory that the data must leave at once.
+    fn lacks_room_for_clients(&self) -> bool {
+        let budget = self.ledger.budget();
+        budget.data_max() < budget.limit && budget.data > budget.data_max() + budget.allowance()
+    }
+
+    /// Whether a training or its sweep is about to free memory without the loss of a key.
+    pub fn is_making_room_by_compression(&self) -> bool {
+        self.compression.spares_keys()
+    }
+}

@@ -1,0 +1,65 @@
+//! A hash as one run of bytes, which is what compression stores. It keeps the encoding and the order of the fields.
+//!
+//! ```text
+//! 0   the encoding: 0 for a listpack, 1 for a table
+//! 1–  for each field: the length of its name, the name, the length of its value, the value
+//! ```
+//! Lengths have the format of RDB files.
+
+use super::{FieldTable, Hash, HashRef};
+use crate::value::listpack::PackBuf;
+use crate::value::rdb::{RdbReader, put_length};
+
+const LISTPACK: u8 = 0;
+const TABLE: u8 = 1;
+
+impl HashRef<'_> {
+    /// Replaces `out` with the flat form. Returns false if that exceeds `max_bytes`, or the hash has field TTLs.
+    pub(crate) fn flatten(self, max_bytes: usize, out: &mut Vec<u8>) -> bool {
+        out.clear();
+        out.push(if matches!(self, Self::Table(_)) { TABLE } else { LISTPACK });
+        let mut put = |text: &[u8]| {
+            put_length(out, text.len() as u64);
+            let fits = out.len() + text.len() <= max_bytes;
+            if fits {
+                out.extend_from_slice(text);
+            }
+            fits
+        };
+        match self {
+            Self::Packed(pack) => pack.iter().all(|element| element.with_bytes(&mut put)),
+            Self::WithTtl(_) => false,
+            Self::Table(table) => {
+                table.next_expiry_ms().is_none()
+                    && table.iter().all(|field| put(field.name) && put(field.value))
+            }
+        }
+    }
+}
+
+impl Hash {
+    /// The reverse of [`HashRef::flatten`]; `None` if the bytes are no flat hash.
+    pub(crate) fn from_flat(bytes: &[u8]) -> Option<Self> {
+        let mut reader = RdbReader::new(bytes);
+        let mut hash = match reader.byte().ok()? {
+            LISTPACK => Self::Packed(PackBuf::new()),
+            TABLE => Self::Table(Box::<FieldTable>::default()),
+            _ => return None,
+        };
+        loop {
+            let mut next = || reader.length().and_then(|length| reader.take(length)).ok();
+            let name = next()?;
+            let value = next()?;
+            match &mut hash {
+                Self::Table(table) => _ = table.set(name, value, 0, |_| None),
+                Self::Packed(pack) | Self::WithTtl(pack) => {
+                    pack.push_back(name);
+                    pack.push_back(value);
+                }
+            }
+            if reader.rest().is_empty() {
+                return Some(hash);
+            }
+        }
+    }
+}
