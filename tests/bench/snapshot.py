@@ -75,18 +75,20 @@ def large_values(program):
 for program in sys.argv[2:]:
     is_redis = program.endswith("-server")
     with tempfile.TemporaryDirectory() as folder:
-        flags = ["--dir", folder, "--rdbcompression" if is_redis else "--compression", "no"]
+        flags = ["--dir", folder, "--rdbcompression", "no"]
+        flags += ["--shutdown-on-sigterm", "save"] if is_redis else ["--compression", "no"]
         with Server(program, *flags) as server:
             server.connect().call("DEBUG", "POPULATE", KEYS, "key", len(VALUE))
             figures = map(statistics.median, zip(*(background_save(server, is_redis) for _ in range(ROUNDS))))
             print(program, "BGSAVE: p99.9 and maximum {:.3f} and {:.1f} ms before, {:.3f} and {:.1f} ms during it; "
                   "memory {:.3f} times; {:.1f} s".format(*figures))
             began = time.monotonic()
-            server.connect().socket.sendall(encode("SHUTDOWN", "SAVE"))
+            server.process.terminate()
             server.process.wait()
         stopped = time.monotonic()
+        # Larder's stop writes dump.rdb.restart, beside the older file of BGSAVE.
+        size = max((path.stat() for path in pathlib.Path(folder).glob("dump.rdb*")), key=lambda file: file.st_mtime).st_size
         with Server(program, *flags) as server:
-            size = pathlib.Path(folder, "dump.rdb").stat().st_size
             print(f"{program} restart: stop {stopped - began:.1f} s, load {time.monotonic() - stopped:.1f} s, "
                   f"{size // 10**6} MB, keys {server.connect().call('DBSIZE').decode()}", flush=True)
     if not is_redis:

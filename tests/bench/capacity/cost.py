@@ -1,11 +1,12 @@
 """The CPU time and the latency of requests with real values, on one connection."""
 import contextlib
 import dataclasses
+import functools
 import itertools
 import random
 import time
 
-from filling import SET, TTL, Cache, Filling
+from filling import Cache, Filling, Hashes, Strings
 from harness import encode
 
 ROUNDS, ROUND_REQUESTS = 10, 4_000
@@ -15,8 +16,12 @@ TAIL_SAMPLES, TAIL_PIPELINE = 1_000_000, 16
 POLL_REQUESTS = 500
 # Longest time for a training and its sweep, in seconds.
 SWEEP_LIMIT_S = 300
-# GET reads this share of the held keys: the newest ones, which all policies keep.
+# The reads go to this share of the held keys, the newest ones.
 READ_SHARE = 0.2
+# The number of active sessions, and of their requests for each new session.
+ACTIVE_SESSIONS, REQUESTS_PER_ARRIVAL = 1_000, 20
+# The field that Spring Session writes at each request. It is a serialized Long, which ends with its eight bytes.
+ACCESS_FIELD = b"lastAccessedTime"
 
 
 @dataclasses.dataclass
@@ -35,20 +40,54 @@ class Cost:
         return f"{self.cpu_seconds / self.requests * 1e6:.1f}; {median:,.0f} and {tail:,.0f}"
 
 
-def reads(cache, filling):
-    newest = (mark + tail for mark, batch in reversed(filling.written) for tail in batch.tails)
-    requests = [encode("GET", key) for key in itertools.islice(newest, int(cache.count_keys() * READ_SHARE))]
-    random.Random(1).shuffle(requests)
-    return itertools.cycle(requests)
+def newest_keys(cache, filling, count):
+    """The last keys of the filling that the server still holds, in a random order."""
+    keys = []
+    for mark, batch in reversed(filling.written):
+        written = batch.keys(mark)
+        cache.client.socket.sendall(b"".join(encode("EXISTS", key) for key in written))
+        keys += [key for key in written if cache.client.read() == b":1"]
+        if len(keys) >= count:
+            break
+    return random.Random(1).sample(keys, min(count, len(keys)))
+
+
+def reads(cache, filling, command="GET"):
+    return itertools.cycle([encode(command, key) for key in newest_keys(cache, filling, int(cache.count_keys() * READ_SHARE))])
 
 
 def writes(_cache, filling):
     for mark, batch in filling.unwritten:
-        for tail, bulk in zip(batch.tails, batch.bulks):
-            yield b"%s$%d\r\n%s%s\r\n%s%s" % (SET, len(mark + tail), mark, tail, bulk, TTL)
+        yield from batch.writes(mark)
 
 
-COMMANDS = {"GET": reads, "SET": writes}
+def sessions(cache, filling, has_arrivals=False):
+    """Each request of an application reads an active session whole, and sets its time of access."""
+    keys, arrivals, draws = newest_keys(cache, filling, ACTIVE_SESSIONS), writes(cache, filling), random.Random(1)
+    long_head = cache.client.call("HGET", keys[0], ACCESS_FIELD)[:-8]
+
+    def commands():
+        for now_ms in itertools.count(int(time.time() * 1000)):
+            key = draws.choice(keys)
+            yield encode("HGETALL", key)
+            yield encode("HSET", key, ACCESS_FIELD, long_head + now_ms.to_bytes(8, "big"))
+            if has_arrivals and now_ms % REQUESTS_PER_ARRIVAL == 0:
+                # A new session is an HSET and an EXPIRE.
+                yield from itertools.islice(arrivals, 2)
+
+    return commands()
+
+
+# The writes come last, because they evict the keys of the filling.
+COMMANDS = {
+    Strings: {"GET": reads, "SET": writes},
+    Hashes: {
+        "HGETALL": functools.partial(reads, command="HGETALL"),
+        "HGETALL and HSET of active sessions": sessions,
+        "the same while new ones arrive": functools.partial(sessions, has_arrivals=True),
+        "HSET and EXPIRE of new sessions": writes,
+    },
+}
 
 
 def run(cache, requests, count, pipeline, cost):
@@ -60,7 +99,7 @@ def run(cache, requests, count, pipeline, cost):
         replies = [client.read() for _ in range(pipeline)]
         cost.latencies.append(time.perf_counter() - began)
         cost.requests += pipeline
-        if replies[-1].startswith((b"-OOM", b"-ERR")):
+        if isinstance(replies[-1], bytes) and replies[-1].startswith((b"-OOM", b"-ERR")):
             raise SystemExit(f"The server refused a request: {replies[-1]}")
 
 
@@ -78,7 +117,7 @@ def full_caches(programs, batches, options):
 def steady_rows(programs, batches, options):
     """The servers are full, and take turns."""
     with full_caches(programs, batches, options) as (caches, fillings):
-        for (command, source), pipeline in itertools.product(COMMANDS.items(), (1, 16)):
+        for (command, source), pipeline in itertools.product(COMMANDS[type(batches[0])].items(), (1, 16)):
             sources, costs = list(map(source, caches, fillings)), [Cost() for _ in caches]
             for _, (cache, requests, cost) in itertools.product(range(ROUNDS), zip(caches, sources, costs)):
                 before = cache.cpu_seconds()
@@ -103,14 +142,14 @@ def tail_rows(programs, batches, options):
 
 def sweep_rows(program, batches, options):
     """Larder is full of plain values when compression begins. The CPU time includes the training and the sweep."""
-    for command, source in COMMANDS.items():
+    for command, source in COMMANDS[type(batches[0])].items():
         with Cache(program, options.megabytes, options.threads, "--compression", "no") as cache:
             filling, cost = Filling(batches), Cost()
             filling.until_steady(cache)
             requests = source(cache, filling)
             before, began = cache.cpu_seconds(), time.monotonic()
             cache.client.call("CONFIG", "SET", "compression", "auto")
-            while b"compression_state:on" not in cache.client.call("INFO", "compression"):
+            while cache.compression_state() != "on":
                 if time.monotonic() - began > SWEEP_LIMIT_S:
                     raise SystemExit(f"Compression was not on after {SWEEP_LIMIT_S} s.")
                 run(cache, requests, POLL_REQUESTS, 1, cost)

@@ -3,7 +3,9 @@
 Each pass over a corpus replaces the first two bytes of its keys, which all of them share, by the number of the pass. So the
 keys are new and keep their length. A batch is encoded once, as the parts between these bytes.
 """
+import hashlib
 import itertools
+import pickle
 import random
 import time
 
@@ -16,9 +18,10 @@ BATCH_BYTES = 48 << 10
 # Batches that are written before their replies are read, and before the next look at the evictions.
 STEP_BATCHES = 8
 MARK_BYTES = 2
-# The parts of a write before its key, and behind its value.
-SET, TTL = b"*5\r\n$3\r\nSET\r\n", b"$2\r\nEX\r\n$5\r\n86400\r\n"
-NIL = b"$-1\r\n"
+TTL_S = 86_400
+OK, NIL = b"+OK\r\n", b"$-1\r\n"
+# The corpus whose values are hashes.
+SPRING = "sessions-spring"
 END = b"the end of the replies"
 # INFO's sums of compressed values may be 250 ms old.
 STATISTICS_DELAY_S = 0.3
@@ -28,44 +31,122 @@ def is_peer(program):
     return program.endswith("-server")
 
 
+def bulk(word):
+    return b"$%d\r\n%s\r\n" % (len(word), word)
+
+
+def split_at_marks(pieces):
+    """A piece is the bytes before a key, the key, and the bytes behind it. Returns the parts between the marks of the keys."""
+    parts = [b""]
+    for before, key, behind in pieces:
+        parts[-1] += b"%s$%d\r\n" % (before, len(key))
+        parts.append(b"%s\r\n%s" % (key[MARK_BYTES:], behind))
+    return parts
+
+
 class Batch:
+    """Some keys with their values. A subclass encodes them for its type, in these attributes:
+
+    `write_parts` and `read_parts` are the requests, and `write_replies` is the answer to the first. The answer to the second
+    is `read_head`, and then an element of either `hits` or `misses` for each key.
+    """
+
     def __init__(self, pairs):
-        # The keys, without the bytes that a pass replaces.
-        self.tails = [key[MARK_BYTES:] for key, _ in pairs]
-        self.bulks = [b"$%d\r\n%s\r\n" % (len(value), value) for _, value in pairs]
-        lengths = [b"$%d\r\n" % len(key) for key, _ in pairs]
-        heads = [SET + length for length in lengths]
-        self.set_parts = [heads[0], *map((b"%s\r\n%s" + TTL + b"%s").__mod__, zip(self.tails, self.bulks, [*heads[1:], b""]))]
-        self.get_parts = [b"*%d\r\n$4\r\nMGET\r\n%s" % (len(pairs) + 1, lengths[0])]
-        self.get_parts += map(b"%s\r\n%s".__mod__, zip(self.tails, [*lengths[1:], encode("ECHO", END)]))
+        self.pairs = pairs
+        self.write_parts = split_at_marks(self.write_pieces())
+
+    def keys(self, mark):
+        return [mark + key[MARK_BYTES:] for key, _ in self.pairs]
+
+    def writes(self, mark):
+        """The commands of `write_parts`, one by one."""
+        return (mark.join(split_at_marks([piece])) for piece in self.write_pieces())
 
     def count_hits(self, reply):
-        """Compares the elements of MGET's reply with the values."""
-        if reply == NIL * len(self.bulks):
+        """Compares the answer to the reads with the values."""
+        reply = reply.removeprefix(self.read_head)
+        if reply == b"".join(self.misses):
             return 0
-        if reply == b"".join(self.bulks):
-            return len(self.bulks)
-        at, hits = 0, 0
-        for bulk in self.bulks:
-            if reply.startswith(NIL, at):
-                at += len(NIL)
-            elif reply.startswith(bulk, at):
-                at, hits = at + len(bulk), hits + 1
+        if reply == b"".join(self.hits):
+            return len(self.hits)
+        at, count = 0, 0
+        for hit, miss in zip(self.hits, self.misses):
+            if reply.startswith(miss, at):
+                at += len(miss)
+            elif reply.startswith(hit, at):
+                at, count = at + len(hit), count + 1
             else:
-                raise SystemExit(f"A value has changed: {bulk[:200]} became {reply[at : at + 200]}")
-        return hits
+                raise SystemExit(f"A value has changed: {hit[:200]} became {reply[at : at + 200]}")
+        return count
 
 
-def read_batches(folder, name, is_shuffled=True):
+class Strings(Batch):
+    size = staticmethod(len)
+
+    def __init__(self, pairs):
+        super().__init__(pairs)
+        self.write_replies = OK * len(pairs)
+        self.read_parts = split_at_marks((b"", key, b"") for key, _ in pairs)
+        self.read_parts[0] = b"*%d\r\n$4\r\nMGET\r\n%s" % (len(pairs) + 1, self.read_parts[0])
+        self.read_head = b"*%d\r\n" % len(pairs)
+        self.hits, self.misses = [bulk(value) for _, value in pairs], [NIL] * len(pairs)
+
+    def write_pieces(self):
+        ttl = bulk(b"EX") + bulk(b"%d" % TTL_S)
+        return ((b"*5\r\n$3\r\nSET\r\n", key, bulk(value) + ttl) for key, value in self.pairs)
+
+
+class Hashes(Batch):
+    """Each value is a dictionary. HMGET reads it, because the order of HGETALL differs between servers."""
+
+    def __init__(self, pairs):
+        super().__init__(pairs)
+        self.write_replies = b"".join(b":%d\r\n:1\r\n" % len(fields) for _, fields in pairs)
+        self.read_parts = split_at_marks(self.piece(b"HMGET", key, fields) for key, fields in pairs)
+        self.read_head = b""
+        self.hits = [encode(*fields.values()) for _, fields in pairs]
+        self.misses = [b"*%d\r\n" % len(fields) + NIL * len(fields) for _, fields in pairs]
+
+    @staticmethod
+    def size(fields):
+        return sum(map(len, fields.values()))
+
+    @staticmethod
+    def piece(command, key, words):
+        return b"*%d\r\n%s" % (len(words) + 2, bulk(command)), key, b"".join(map(bulk, words))
+
+    def write_pieces(self):
+        for key, fields in self.pairs:
+            yield self.piece(b"HSET", key, list(itertools.chain(*fields.items())))
+            yield self.piece(b"EXPIRE", key, [b"%d" % TTL_S])
+
+
+def lengthen(key, length):
+    """Appends contexts with digests, as the keys of Drupal's render cache have them."""
+    while len(key) < length:
+        key += b":[context]=" + hashlib.sha256(key).hexdigest().encode()
+    return key[:length]
+
+
+def read_batches(folder, name, is_shuffled=True, as_hashes=False, key_bytes=None):
     """Sizes drift within a source, so only a random order gives the same mix to servers that hold different numbers of keys."""
-    pairs = list(real_values.pairs(folder, name))
+    pairs, kind = list(real_values.pairs(folder, name)), Hashes
+    if name == SPRING:
+        pairs = [(key, pickle.loads(value)) for key, value in pairs]
+    elif as_hashes:
+        times = itertools.count(1_790_000_000)
+        pairs = [(key, {b"data": value, b"created": b"%d" % next(times), b"valid": b"1"}) for key, value in pairs]
+    else:
+        kind = Strings
+    if key_bytes:
+        pairs = [(lengthen(key, key_bytes), value) for key, value in pairs]
     if is_shuffled:
         random.Random(1).shuffle(pairs)
     batches, first, size = [], 0, 0
     for end, (_, value) in enumerate(pairs, 1):
-        size += len(value)
+        size += kind.size(value)
         if size >= BATCH_BYTES or end == len(pairs):
-            batches.append(Batch(pairs[first:end]))
+            batches.append(kind(pairs[first:end]))
             first, size = end, 0
     return batches
 
@@ -89,13 +170,18 @@ class Cache(Server):
     def count_keys(self):
         return int(self.client.call("DBSIZE")[1:])
 
-    def send_writes(self, parts, count):
-        """Sends `count` encoded writes. Fails unless each succeeds."""
+    def compression_state(self):
+        """It is empty for a server without compression."""
+        return self.client.call("INFO", "compression").partition(b"compression_state:")[2].partition(b"\r")[0].decode()
+
+    def send_writes(self, parts, expected):
+        """Sends encoded writes. Fails unless they get the `expected` replies."""
         for part in parts:
             self.client.socket.sendall(part)
-        replies = self.client.reader.read(count * len(b"+OK\r\n"))
-        if replies != b"+OK\r\n" * count:
-            raise SystemExit("The server refused a write: " + str(replies.replace(b"+OK\r\n", b"")[:200]))
+        replies = self.client.reader.read(len(expected))
+        # A hash may be evicted before its EXPIRE.
+        if replies.replace(b":0\r\n", b":1\r\n") != expected:
+            raise SystemExit(f"The server refused a write: {replies[max(replies.find(b'-'), 0) :][:200]}")
 
     def plain_multiple(self):
         """The memory that Larder's data would take without compression, as a multiple of the used memory."""
@@ -115,10 +201,9 @@ class Filling:
     def step(self, cache):
         """Writes some batches. Returns the number of their keys, which is 0 at the end of the corpus."""
         step = list(itertools.islice(self.unwritten, STEP_BATCHES))
-        count = sum(len(batch.tails) for _, batch in step)
-        cache.send_writes([mark.join(batch.set_parts) for mark, batch in step], count)
+        cache.send_writes([mark.join(batch.write_parts) for mark, batch in step], b"".join(batch.write_replies for _, batch in step))
         self.written += step
-        return count
+        return sum(len(batch.pairs) for _, batch in step)
 
     def write(self, cache, keys):
         while keys > 0 and (count := self.step(cache)):
@@ -133,13 +218,21 @@ class Filling:
                 return
             self.write(cache, missing // 2)
 
-    def read_back(self, cache):
-        """Reads all written keys, and returns the number of hits. Fails if a value has changed."""
-        ending, hits = b"$%d\r\n%s\r\n" % (len(END), END), 0
-        for mark, batch in self.written:
-            cache.client.socket.sendall(mark.join(batch.get_parts))
-            if (line := cache.client.reader.readline()) != b"*%d\r\n" % len(batch.tails):
-                raise SystemExit(f"The server refused a read: {line}")
+    def until_full(self, cache):
+        """Writes until the number of keys stops growing, with no training or sweep that could make more room."""
+        while True:
+            keys, state = cache.count_keys(), cache.compression_state()
+            further = keys // 50 + 1
+            self.write(cache, further)
+            is_busy = {state, cache.compression_state()} & {"training", "ready", "sweeping"}
+            if not is_busy and cache.count_keys() - keys < further / 4:
+                return
+
+    def read_back(self, cache, stride=1):
+        """Reads one in `stride` of the written batches, and returns the number of hits. Fails if a value has changed."""
+        echo, ending, hits = encode("ECHO", END), bulk(END), 0
+        for mark, batch in self.written[::stride]:
+            cache.client.socket.sendall(mark.join(batch.read_parts) + echo)
             reply = b""
             while not reply.endswith(ending):
                 if not (part := cache.client.reader.read1(MB)):
@@ -148,10 +241,10 @@ class Filling:
             hits += batch.count_hits(reply[: -len(ending)])
         return hits
 
-    def check(self, cache):
-        """Fails unless each key of the server has its value. Returns their number."""
-        hits = self.read_back(cache)
+    def check(self, cache, stride=1, unread_keys=0):
+        """Fails unless each key of the server has its value, but for the `unread_keys` that `stride` skips. Returns the hits."""
+        hits = self.read_back(cache, stride)
         # The reads may have evicted some keys.
-        if hits < (keys := cache.count_keys()):
+        if hits < (keys := cache.count_keys() - unread_keys):
             raise SystemExit(f"Only {hits} of {keys} keys could be read.")
         return hits

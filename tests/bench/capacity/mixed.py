@@ -4,7 +4,7 @@ import math
 import random
 import time
 
-from filling import BATCH_BYTES, MB
+from filling import BATCH_BYTES, MB, OK
 from real_traces import read_requests
 
 # The length of a value, by the name of its mix.
@@ -60,7 +60,7 @@ class Writes:
         began = time.monotonic()
         for number, (requests, count) in enumerate(self.batches):
             time.sleep(max(0, began + FILLINGS * number / len(self.batches) - time.monotonic()))
-            cache.send_writes([requests], count)
+            cache.send_writes([requests], OK * count)
 
 
 class Replay:
