@@ -203,14 +203,15 @@ pub(crate) fn latest_path(config: &Config) -> Option<PathBuf> {
         let file = larder_base::file::open(&restart_path).ok()?;
         let metadata = file.metadata().ok()?;
         let head = read_head(&file, metadata.len());
-        if field(&head, REPLACED_FIELD)? != present {
+        let is_older = metadata.modified().ok()? < rdb_path.metadata().ok()?.modified().ok()?;
+        if field(&head, REPLACED_FIELD).map_or(is_older, |replaced| replaced != present) {
             return Some(true);
         }
         // The same RDB file may have been put back. The times tell that, unless the restart file itself is a later copy.
         let saved_seconds: u64 = str::from_utf8(field(&head, "ctime")?).ok()?.parse().ok()?;
         let is_original =
             metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs() <= saved_seconds;
-        Some(is_original && rdb_path.metadata().ok()?.modified().ok()? > metadata.modified().ok()?)
+        Some(is_original && is_older)
     };
     Some(if !restart_path.exists() || is_outdated() == Some(true) { rdb_path } else { restart_path })
 }

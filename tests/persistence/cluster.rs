@@ -253,7 +253,7 @@ fn with_drain_after_some_nodes_drain_and_all_nodes_restart() {
 fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
     for is_from_shutdown in [true, false] {
         let mut cluster = filled("0", SHORT_TIMEOUT);
-        let path = cluster.dir(2).join("dump.rdb.restart");
+        let path = cluster.dir(2).join(if is_from_shutdown { "dump.rdb.restart" } else { "dump.rdb" });
         if is_from_shutdown {
             stop(&mut cluster, 2);
         } else {
@@ -298,7 +298,7 @@ fn a_snapshot_that_a_node_does_not_load_is_kept() {
         cluster.run(0, 1);
         cluster.wait_ok();
         cluster.connect(0).check_all("DBSIZE => 0\nSAVE => OK");
-        stop(&mut cluster, 0);
+        cluster.kill(0);
         let output = cluster.output();
         let is_warning =
             |line: &str| line.contains("WARN") && line.contains("larder import") && line.ends_with(name);

@@ -91,8 +91,7 @@ fn a_busy_database_is_saved_with_whole_transactions_and_its_number() {
     assert_eq!(info(&mut client, "rdb_last_bgsave_status"), "ok");
 
     let (dir, path) = directory();
-    fs::copy(cluster.dir(0).join("dump.rdb.restart"), dir.path().join("dump.rdb.restart"))
-        .expect("a snapshot");
+    fs::copy(cluster.dir(0).join("dump.rdb"), dir.path().join("dump.rdb")).expect("a snapshot");
     let single = start_loaded(&["--dir", &path]);
     let mut client = single.connect();
     client.check_all("DBSIZE => 0\nSELECT 3 => OK");

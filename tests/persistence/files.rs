@@ -102,9 +102,11 @@ fn damage(dir: &str) -> Vec<u8> {
 #[test]
 fn a_damaged_section_costs_only_its_keys() {
     let (_dir, dir) = directory();
-    let mut server = start_loaded(&["--dir", &dir]);
-    fill_strings(&mut server.connect(), 50_000, 'a');
-    assert!(server.terminate().success());
+    let mut server = start_loaded(&["--dir", &dir, "--rdbcompression", "no"]);
+    let mut client = server.connect();
+    fill_strings(&mut client, 50_000, 'a');
+    client.send_line("SHUTDOWN SAVE");
+    assert!(server.wait_exit().success());
     let damaged = damage(&dir);
     let mut server = start_loaded(&["--dir", &dir]);
     let mut client = server.connect();

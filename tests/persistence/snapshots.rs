@@ -256,7 +256,7 @@ fn a_full_disk_is_reported() {
         let server =
             Server::start_program(&script, &["--dir", &format!("{dir}/disk"), "--metrics-port", "0"]);
         let mut client = server.connect();
-        fill_strings(&mut client, 20_000, 'a');
+        fill_with_noise(&mut client, 20_000);
         let error = client.line("SAVE").to_string();
         assert!(error.contains(reason), "{error}");
         client.check("FLUSHALL", "OK");
@@ -290,7 +290,8 @@ fn a_load_drops_expired_keys_and_respects_maxmemory() {
         client.line("EXISTS brief").integer() == 1
     });
     wait_until("the key expires", || client.line("EXISTS brief").integer() == 0);
-    for (policy, counter) in [("allkeys-lru", "evicted_keys"), ("noeviction", "rdb_last_load_keys_skipped")] {
+    for (policy, counter) in [("allkeys-lru", "evicted_keys"), ("volatile-lru", "rdb_last_load_keys_skipped")]
+    {
         let small = start_loaded(&["--dir", &dir, "--maxmemory", "6mb", "--maxmemory-policy", policy]);
         let mut client = small.connect();
         assert_eq!(info(&mut client, "rdb_last_load_keys_expired"), "1");
@@ -298,4 +299,7 @@ fn a_load_drops_expired_keys_and_respects_maxmemory() {
         let lost = info(&mut client, counter).parse::<i64>().expect("a number");
         assert!((10_000..60_000).contains(&kept) && lost >= 40_000, "{policy}: {kept} keys, {lost} lost");
     }
+    let small = start_loaded(&["--dir", &dir, "--maxmemory", "6mb", "--maxmemory-policy", "noeviction"]);
+    assert_eq!(keys(&small), 100_000);
+    assert!(small.connect().line("SET one more").is_error());
 }

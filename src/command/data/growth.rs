@@ -11,10 +11,12 @@ use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::dispatch::locks;
 use larder_base::budget::SMALL_WRITE_BYTES;
+use larder_hub::Hub;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::db::Found;
 use larder_store::key::Key;
+use larder_store::memory::reclaimer::Reclaimer;
 use larder_store::value::Value;
 
 /// Estimate for a write beside its arguments.
@@ -69,29 +71,32 @@ pub(crate) fn check_value(
     check(cx, db, key.bytes, value.heap_bytes().saturating_sub(replaced_bytes))
 }
 
-/// Checks an edit that adds `bytes` by the expansion of a compressed hash. Returns false if the hash must be compressed again.
+/// Checks an edit that may add `bytes` by the expansion of a compressed hash. It cannot always be compressed again.
 ///
 /// # Errors
-/// `OOM`, because the data is at the ceiling, or the hash can be neither plain nor compressed.
+/// `OOM`, at the ceiling.
 #[cold]
-pub(crate) fn check_expansion(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<bool, Error> {
+pub(crate) fn check_expansion(cx: &Cx<'_>, bytes: usize) -> Result<(), Error> {
     let keyspace = &cx.hub.keyspace;
-    // A refusal would lose a write of the primary. Other edits must end somewhere: HEXPIRE leaves a hash plain in any case.
-    let is_internal = cx.session.is_internal();
+    // HDEL runs in a full memory, so its allowance alone would have no end.
+    let is_full =
+        bytes > room_bytes(cx) || keyspace.ledger.budget().is_above_ceiling() && !keyspace.evicts_any_key();
+    // A refusal would lose a write of the primary.
+    if is_full && !cx.session.is_internal() { Err(Error::OutOfMemory) } else { Ok(()) }
+}
+
+/// Counts that expansion after the edit, or compresses the hash again if there is no room.
+#[cold]
+pub(crate) fn settle_expansion(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) {
+    let keyspace = &cx.hub.keyspace;
     let budget = keyspace.ledger.budget();
-    if budget.is_above_ceiling() && !keyspace.evicts_any_key() && !is_internal {
-        return Err(Error::OutOfMemory);
-    }
     let all_bytes = bytes + earlier_bytes(cx).unwrap_or(0);
     let has_room = budget.excess() + (all_bytes as i64) < budget.overdraft() / 2
         && !keyspace.fills_pinned_share(all_bytes);
-    if !has_room && cx.data.db(key).compresses(key) {
-        return Ok(false);
+    if has_room || !cx.data.db(key).compress_edited(key) {
+        cx.worker.growth.estimated_bytes += bytes;
+        cx.hub.process.resident.count_write(keyspace, &mut cx.worker.turnover, bytes);
     }
-    if !is_internal {
-        take_room(cx, bytes)?;
-    }
-    Ok(true)
 }
 
 /// As [`check`], for bytes that are in the store already and only move to this key.
@@ -122,11 +127,17 @@ pub(crate) fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<
 /// As [`locks::without_locks`].
 pub(crate) fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
     if bytes >= SMALL_WRITE_BYTES && !cx.data.keeps_locks {
-        let keyspace = &cx.hub.keyspace;
+        let hub = cx.hub;
         // The ceiling decides, also if no key may be evicted.
-        let _ = locks::without_locks(cx, || keyspace.reclaimer(key.shard).before_write(bytes))?;
+        let _ = locks::without_locks(cx, || reclaimer(hub, key.shard, bytes).before_write(bytes))?;
     }
     Ok(())
+}
+
+/// The reclaimer for a command that has begun, and adds `bytes`. It cannot wait for a dictionary, but keys are spared while one is trained.
+fn reclaimer(hub: &Hub, shard: usize, bytes: usize) -> Reclaimer<'_> {
+    hub.keyspace.awaits_training(bytes);
+    hub.keyspace.reclaimer(shard)
 }
 
 /// The error of a command whose temporary memory would exceed [`room_bytes`].
@@ -143,7 +154,7 @@ pub(crate) fn make_room_for_transaction(cx: &Cx<'_>, bytes: usize) -> Result<(),
         return Ok(());
     }
     // The ceiling decides, also if no key may be evicted.
-    let reclaimer = cx.hub.keyspace.reclaimer(cx.data.shard_map().any_shard(cx.now_ms));
+    let reclaimer = reclaimer(cx.hub, cx.data.shard_map().any_shard(cx.now_ms), bytes);
     let _ = reclaimer.before_write(bytes);
     if bytes > room_bytes(cx) {
         // The queued commands take more than the margin, and stay until the end.
@@ -205,7 +216,10 @@ fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 pub(crate) fn measure_queued(cx: &mut Cx<'_>, command: &Command) {
     if cx.worker.growth.estimated_bytes > MEASURED_MIN_BYTES && command.spec.has(WRITE) {
         let measured_bytes = cx.worker.growth.measured_bytes.get_or_insert(0);
-        cx.data.for_each_locked(|_, shard| *measured_bytes += shard.publish_usage());
+        cx.data.for_each_locked(|number, shard| {
+            *measured_bytes += shard.publish_usage();
+            cx.hub.keyspace.compress_if_short(number, shard);
+        });
     }
 }
 
@@ -221,6 +235,6 @@ pub(crate) fn settle(cx: &mut Cx<'_>) {
 fn evict_for_growth(cx: &mut Cx<'_>) {
     let bytes = std::mem::take(&mut cx.worker.growth).bytes();
     if bytes >= SMALL_WRITE_BYTES {
-        cx.hub.keyspace.reclaimer(cx.data.shard_map().any_shard(cx.now_ms)).after_write(bytes);
+        reclaimer(cx.hub, cx.data.shard_map().any_shard(cx.now_ms), 0).after_write(bytes);
     }
 }

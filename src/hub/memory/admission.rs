@@ -290,6 +290,15 @@ impl Hub {
         ticket.get_or_insert_with(|| Ticket::new(self, client)).ask(wanted_bytes, purpose)
     }
 
+    /// Takes a buffer out of the client's turn, because it becomes a value. If it counted twice, the value could be evicted for itself.
+    #[cold]
+    pub fn hand_over_input(&self, client: &Client, bytes: usize) {
+        let turn_bytes = client.turn_bytes.load(Relaxed);
+        if turn_bytes != 0 {
+            self.keyspace.ledger.set_turn(turn_bytes.saturating_sub(bytes) as i64);
+        }
+    }
+
     /// Disconnects the clients that have stalled, as far as other clients or keys need their memory. The timer calls it.
     pub(super) fn evict_stalled_clients(&self, config: &Config) {
         let admissions = &self.process.admissions;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ahash::RandomState;
 
 use crate::capture::records::RecordBuffer;
-use crate::compression::snapshot::Dictionaries;
+use crate::compression::values::Dictionaries;
 use crate::local_slot::LocalSlot;
 use crate::value::rdb::{Dialect, StepStart};
 

@@ -7,7 +7,7 @@ use crate::capture::field_ttls::FieldTtlKeys;
 use crate::capture::open_slot::OpenSlot;
 use crate::capture::records::RecordBuffer;
 use crate::capture::steps::SlotProgress;
-use crate::compression::snapshot::Dictionaries;
+use crate::compression::values::Dictionaries;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::shard::Shard;

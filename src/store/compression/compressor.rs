@@ -31,6 +31,8 @@ pub(crate) struct Setting {
     pub(super) encoder: Option<Arc<Encoder>>,
     /// Whether the room is needed. Otherwise writes are neither counted nor compressed.
     pub(super) is_active: bool,
+    /// See [`Mode::Auto`](super::Mode::Auto).
+    pub(super) is_on_demand: bool,
     /// See [`Mode::Always`](super::Mode::Always).
     pub(super) takes_all: bool,
 }
@@ -84,6 +86,8 @@ pub(crate) struct SweepCursor {
     pub(super) slab: usize,
     pub(super) cell: usize,
     pub(super) scope: SweepScope,
+    /// The edited hashes at its start, in bytes.
+    pub(super) edited_bytes: usize,
     /// Whether each compressed value is expanded, to find the damaged ones.
     pub(super) verifies: bool,
     /// Whether the last slice had room for longer compressed values.
@@ -103,6 +107,8 @@ pub(crate) struct Compressor {
     pub(super) written: Written,
     pub(super) sweep: Option<SweepCursor>,
     pub(super) backlog: SweepBacklog,
+    /// Whether edited hashes may all stay plain, as of the last maintenance.
+    pub(super) has_room: bool,
     /// The growth by edits for which their writer has yet to sweep.
     pub(super) owed_bytes: usize,
     /// The memory of a value that was taken out of its entry for an edit. Its return is no growth.
@@ -118,6 +124,7 @@ impl Default for Compressor {
             backoffs: [Backoff::default(); CLASSES],
             written: Written::default(),
             sweep: None,
+            has_room: false,
             taken_bytes: 0,
             owed_bytes: 0,
             backlog: SweepBacklog::default(),
@@ -178,7 +185,7 @@ impl Compressor {
 
     /// Whether a key has the rule `COMPRESS no`.
     #[inline]
-    pub(crate) fn is_exempt(&self, key: &[u8]) -> bool {
+    pub(super) fn is_exempt(&self, key: &[u8]) -> bool {
         self.rules.as_ref().and_then(|rules| rules.find(key)).is_some_and(|rule| rule.options.is_plain)
     }
 

@@ -12,7 +12,7 @@ use super::sample::{Sample, training_bytes};
 use super::schedule::{Outcome, Written};
 use super::shared::SharedState;
 use super::status::{CompressionStats, Estimate, Mode, State};
-use super::sweep::Sweeper;
+use super::sweep::{Sweeper, TURNOVER_SHARE};
 use super::training::{self, VALUES_MIN};
 use super::values::{DICTIONARIES_MAX, Totals};
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
@@ -148,7 +148,9 @@ impl Keyspace {
             return false;
         }
         self.require_compression();
-        if compression.is_sweeping() {
+        if compression.is_sweeping()
+            || !compression.has_work() && self.sweep_edited_hashes(TURNOVER_SHARE / 2)
+        {
             return false;
         }
         // The cache may have filled since the last maintenance of its shards.

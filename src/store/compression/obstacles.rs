@@ -15,7 +15,7 @@ const DRAWS_PER_STEP: usize = 16;
 /// The memory that compression cannot reduce, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Obstacles {
-    /// Lists, sets, sorted sets, streams, hashes with field TTLs, and values of more than 128 KB.
+    /// Lists, sets, sorted sets, streams, hashes with field TTLs or many fields, and values of more than 128 KB.
     pub large_bytes: u64,
     /// Plain values that look like random bytes.
     pub random_bytes: u64,

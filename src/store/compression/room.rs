@@ -5,9 +5,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::sweep::Sweeper;
+use super::sweep::{Sweeper, TURNOVER_SHARE};
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
+use crate::shard::Shard;
 use crate::shard_set::ShardSet;
 
 /// The share of the limit below which the plain data needs no compression.
@@ -40,11 +41,31 @@ impl Keyspace {
         plain_bytes < (self.ledger.budget().limit / 100 * ROOMY_PERCENT).cast_unsigned()
     }
 
+    /// Whether the data or the pinned keys are near their bounds.
+    fn is_short_of_room(&self) -> bool {
+        let budget = self.ledger.budget();
+        budget.is_nearly_full() || self.fills_pinned_share(budget.allowance() as usize)
+    }
+
+    /// Begins compression in a shard that a transaction or script keeps locked, if its writes have made the room short.
+    pub fn compress_if_short(&self, number: usize, shard: &mut Shard) {
+        if !shard.compression.setting.is_active && self.is_short_of_room() {
+            self.require_compression();
+            self.update_shard(number, shard);
+        }
+    }
+
+    /// Gives the sweep time for `bytes` that have come at once.
+    pub(crate) fn tolerate_excess(&self, bytes: i64) {
+        if self.compression.spares_keys() {
+            self.compression.sudden_bytes.fetch_max(bytes, Relaxed);
+        }
+    }
+
     /// Begins or ends compression by the amount of data. Each tick calls it.
     pub(super) fn follow_need(&self) {
         self.compression.is_exhausted.store(false, Relaxed);
-        let budget = self.ledger.budget();
-        if budget.is_nearly_full() || self.fills_pinned_share(budget.allowance() as usize) {
+        if self.is_short_of_room() {
             return self.require_compression();
         }
         if self.compression.is_dormant.load(Relaxed)
@@ -62,7 +83,7 @@ impl Keyspace {
 
     /// Lets compression go before eviction once more, before the limit changes to `limit`.
     pub(crate) fn prepare_for_limit(&self, limit: i64) {
-        self.compression.lowered_bytes.store((self.ledger.data_bytes() - limit).max(0), Relaxed);
+        self.compression.sudden_bytes.store((self.ledger.data_bytes() - limit).max(0), Relaxed);
         self.compression.is_evicting.store(false, Relaxed);
     }
 
@@ -86,17 +107,22 @@ impl Keyspace {
         if compression.is_sweeping() || compression.is_exhausted.load(Relaxed) {
             return compression.is_sweeping();
         }
+        let has_work = self.sweep_edited_hashes(TURNOVER_SHARE * TURNOVER_SHARE);
+        compression.is_exhausted.store(!has_work, Relaxed);
+        has_work
+    }
+
+    /// Begins to compress the edited hashes where they take more than one part in `share` of a database. Returns whether a sweep has work.
+    pub(super) fn sweep_edited_hashes(&self, share: usize) -> bool {
         for number in 0..self.shards() {
             let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { continue };
             for db in shard.dbs_mut() {
-                if Sweeper::new(db).hurry() {
-                    compression.sweeping.insert(number);
+                if Sweeper::new(db).hurry(share) {
+                    self.compression.sweeping.insert(number);
                 }
             }
         }
-        let has_work = compression.is_sweeping();
-        compression.is_exhausted.store(!has_work, Relaxed);
-        has_work
+        self.compression.is_sweeping()
     }
 
     /// The part of a shard's maintenance: follows the setting, and runs a slice of the sweep. Returns whether work remains.
@@ -104,8 +130,10 @@ impl Keyspace {
         let number = shard.number();
         self.update_shard(number, shard);
         let room_bytes = self.room_to_expand();
+        let has_room = shard.compression.setting.is_on_demand && !self.is_short_of_room();
         let mut has_work = false;
         for db in shard.dbs_mut() {
+            db.compressor.has_room = has_room;
             // A sweep visits all entries, so it waits for more than a little room.
             if db.compressor.backlog.lacking_bytes > 0
                 && db.compressor.sweep.is_none()
@@ -138,8 +166,8 @@ impl Keyspace {
         for _ in 0..slices {
             let budget = self.ledger.budget();
             let excess = budget.excess().max(0);
-            let lowered_bytes = self.compression.lowered_bytes.fetch_min(excess, Relaxed).min(excess);
-            let tolerated_bytes = self.compression.bytes().cast_signed() + budget.allowance() + lowered_bytes;
+            let sudden_bytes = self.compression.sudden_bytes.fetch_min(excess, Relaxed).min(excess);
+            let tolerated_bytes = self.compression.bytes().cast_signed() + budget.allowance() + sudden_bytes;
             // The sweep does not keep up with the writes.
             if budget.excess() > budget.overdraft() + tolerated_bytes {
                 return false;

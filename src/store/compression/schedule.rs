@@ -125,7 +125,10 @@ impl Schedule {
         }
         let passed_ms = now_ms.abs_diff(trained_ms);
         if passed_ms >= ROUTINE_PAUSE_MS {
-            return self.is_needed(used_bytes) || self.written.stored_bytes > used_bytes;
+            // Values can become fit for compression without a write, as when the last field TTL of a hash ends.
+            return self.is_needed(used_bytes)
+                || self.retry_bytes.is_some()
+                || self.written.stored_bytes > used_bytes;
         }
         self.is_needed(used_bytes) && passed_ms >= PAUSE_MIN_MS << self.false_drifts.min(u8::BITS)
     }

@@ -32,8 +32,8 @@ pub(crate) struct Compression {
     pub(super) is_dormant: AtomicBool,
     /// Whether the edited hashes were too few to avoid a refusal. Each tick clears it.
     pub(super) is_exhausted: AtomicBool,
-    /// What is left of the excess that a lower limit has caused. The sweep has time for it, because it does not grow.
-    pub(super) lowered_bytes: AtomicI64,
+    /// What is left of the excess that a lower limit or one request has caused. The sweep has time for it, because it does not grow.
+    pub(super) sudden_bytes: AtomicI64,
     /// Whether the thread "larder-train" runs.
     pub(super) has_trainer: AtomicBool,
     /// Held during a training.
@@ -143,10 +143,17 @@ impl Compression {
         encoder: Option<Arc<Encoder>>,
     ) {
         let version = state.setting.version + 1;
-        let is_active = state.mode != Mode::Auto || state.needed_since_ms.is_some();
+        let is_on_demand = state.mode == Mode::Auto;
+        let is_active = !is_on_demand || state.needed_since_ms.is_some();
         self.is_dormant.store(!is_active, Ordering::Relaxed);
-        state.setting =
-            Setting { version, is_watching, is_active, encoder, takes_all: state.mode == Mode::Always };
+        state.setting = Setting {
+            version,
+            is_watching,
+            is_active,
+            is_on_demand,
+            encoder,
+            takes_all: state.mode == Mode::Always,
+        };
         self.version.store(version, Ordering::Release);
     }
 

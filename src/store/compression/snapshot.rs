@@ -18,7 +18,8 @@ use tracing::info;
 use super::codec::{BLOCK_HEADER_BYTES, Dictionary, Encoder};
 use super::status::Mode;
 use super::training::DICTIONARY_BYTES;
-use super::values::{DICTIONARIES_MAX, DetachedValue, Head};
+pub use super::values::Dictionaries;
+use super::values::{DetachedValue, Head};
 use crate::keyspace::Keyspace;
 
 /// The name of each auxiliary field with a dictionary.
@@ -62,15 +63,7 @@ impl<'a> Field<'a> {
     }
 }
 
-/// The dictionaries of a restart file, by their numbers in it.
-#[derive(Clone, Debug, Default)]
-pub struct Dictionaries([Option<Arc<Dictionary>>; DICTIONARIES_MAX]);
-
 impl Dictionaries {
-    pub(crate) fn get(&self, number: u8) -> Option<&Arc<Dictionary>> {
-        self.0.get(usize::from(number))?.as_ref()
-    }
-
     /// The value for which the file has this payload; `None` if that is invalid, or its dictionary is missing.
     pub fn value<'a>(&'a self, payload: &'a [u8]) -> Option<DetachedValue<'a>> {
         if payload.len() < BLOCK_HEADER_BYTES {

@@ -3,7 +3,7 @@
 //! It goes through the slabs of the arena in order, so that these become free one after the other. A conversion changes
 //! only the form of an entry. Observers do not see it, and the entry keeps its place in the eviction queue.
 //!
-//! Edited hashes are plain. While there are some, a sweep begins whenever a part of the memory has been written. As in the CLOCK
+//! Edited hashes are plain. While there are some and memory is short, a sweep begins whenever a part of the memory has been written. As in the CLOCK
 //! algorithm, it spares a hash that was edited since the last one, and compresses the others. Edits that add memory run its slices.
 //!
 //! A sweep also evicts damaged compressed values, after a reader has found one.
@@ -18,15 +18,15 @@ use crate::entry;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::table::EntryTable;
+use crate::value::ValueRef;
 use crate::value::hash::{Hash, HashRef};
-use crate::value::{ValueRef, rdb};
 
 /// Plain bytes after which a slice ends. They take about 40 µs.
 const SLICE_BYTES: usize = 4096;
 /// An entry that needs no conversion counts as this many bytes.
 const VISIT_BYTES: usize = 16;
 /// The part of a database's memory that is written between two sweeps of its hashes. Up to twice as much is in edited hashes.
-const TURNOVER_SHARE: usize = 16;
+pub(super) const TURNOVER_SHARE: usize = 16;
 /// The bytes that are swept for each byte of growth.
 const PACE: usize = 4;
 
@@ -55,11 +55,13 @@ impl Db {
         }
     }
 
-    /// Compresses a hash that has just been edited, because there is no room to leave it plain. Its entry may move.
-    pub fn compress_edited(&mut self, key: &Key<'_>) {
+    /// Compresses a hash that has just been edited, because there is no room to leave it plain. Its entry may move. Returns
+    /// false if it stays plain.
+    pub fn compress_edited(&mut self, key: &Key<'_>) -> bool {
         if let Some(handle) = self.table.peek(key) {
             Sweeper::new(self).convert(handle, SweepCursor::default());
         }
+        self.table.peek(key).is_none_or(|handle| self.table.compressed(handle).is_some())
     }
 }
 
@@ -87,13 +89,12 @@ impl<'a> Sweeper<'a> {
         compressor.sweep = Some(cursor);
     }
 
-    /// Begins a sweep that spares no hash, if enough of them are plain. Returns whether it has.
-    pub(super) fn hurry(&mut self) -> bool {
+    /// Begins a sweep that spares no hash, if the edited ones take more than one part in `share`. Returns whether it has.
+    pub(super) fn hurry(&mut self, share: usize) -> bool {
         let compressor = &self.db.compressor;
-        let has_work = match compressor.sweep {
-            Some(cursor) => cursor.scope == SweepScope::IdleHashes,
-            None => compressor.backlog.edited_bytes > self.db.used_bytes() / TURNOVER_SHARE.pow(2),
-        };
+        let edited_bytes =
+            compressor.backlog.edited_bytes.max(compressor.sweep.map_or(0, |cursor| cursor.edited_bytes));
+        let has_work = edited_bytes > self.db.used_bytes() / share;
         let is_worthwhile = has_work && compressor.is_on();
         if is_worthwhile {
             self.restart();
@@ -114,10 +115,11 @@ impl<'a> Sweeper<'a> {
         if std::mem::take(self.db.table.compressed_values.has_unreadable.get_mut()) {
             self.begin(SweepCursor { verifies: true, ..SweepCursor::default() });
         } else if edited_bytes > 0
+            && !self.db.compressor.has_room
             && added_bytes > self.db.used_bytes() / TURNOVER_SHARE + futile_bytes / PACE
             && self.db.compressor.is_on()
         {
-            self.begin(SweepCursor { scope: SweepScope::IdleHashes, ..SweepCursor::default() });
+            self.begin(SweepCursor { scope: SweepScope::IdleHashes, edited_bytes, ..SweepCursor::default() });
         }
     }
 
@@ -164,13 +166,14 @@ impl<'a> Sweeper<'a> {
         let table = &self.db.table;
         match table.collection(handle) {
             Some(ValueRef::Hash(hash)) => {
-                // A replica or a snapshot may be in the middle of a table, which must stay the same object until then.
-                let is_in_use = matches!(hash, HashRef::Table(fields) if fields.dirty_elements.is_tracked())
-                    || self.db.observers.has_open_slot()
-                        && table.object_value(handle).is_some_and(rdb::needs_parts);
+                // The changes that a replica has yet to get are recorded in the table.
+                let is_in_use = matches!(hash, HashRef::Table(fields) if fields.dirty_elements.is_tracked());
                 let is_edited = entry::is_raw(table.arena.cell(handle));
                 if is_in_use || is_edited && cursor.scope == SweepScope::IdleHashes {
-                    self.db.compressor.backlog.edited_bytes += table.footprint(handle);
+                    if hash.may_flatten() {
+                        self.db.compressor.backlog.edited_bytes +=
+                            table.footprint(handle).min(PLAIN_BYTES_MAX);
+                    }
                     entry::clear_raw(self.db.table.arena.cell_mut(handle));
                     return 0;
                 }

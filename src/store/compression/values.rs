@@ -172,6 +172,16 @@ impl DetachedValue<'_> {
     }
 }
 
+/// The dictionaries of a restart file, by their numbers in it.
+#[derive(Clone, Debug, Default)]
+pub struct Dictionaries(pub(super) [Option<Arc<Dictionary>>; DICTIONARIES_MAX]);
+
+impl Dictionaries {
+    pub(crate) fn get(&self, number: u8) -> Option<&Arc<Dictionary>> {
+        self.0.get(usize::from(number))?.as_ref()
+    }
+}
+
 /// Sums over compressed values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {

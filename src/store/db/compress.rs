@@ -205,11 +205,6 @@ impl Db {
         })
     }
 
-    /// Whether a new value of this key would be compressed, if it shrinks.
-    pub fn compresses(&self, key: &Key<'_>) -> bool {
-        self.compressor.is_on() && !self.compressor.is_exempt(key.bytes)
-    }
-
     /// About the memory that an entry's value would add if it were plain; `None` if the entry is neither compressed nor a stub.
     #[inline]
     pub fn expansion_bytes(&self, found: Found) -> Option<usize> {

@@ -67,6 +67,7 @@ impl<'a> Reclaimer<'a> {
     pub fn after_write(self, added_bytes: usize) {
         let budget = self.keyspace.ledger.budget();
         let added = signed(added_bytes);
+        self.keyspace.tolerate_excess(added);
         let lock = |victim| Some(self.keyspace.lock(victim));
         let _ = self.down_to(budget.goal_after_write(added), added.min(budget.limit) as usize, lock);
     }

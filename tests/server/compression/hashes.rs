@@ -19,7 +19,7 @@ fn reads_and_failed_edits_answer_as_before_and_leave_a_hash_compressed() {
     Kind::Order.write(&mut client, 0..FEW);
     let long_key = "long".repeat(75);
     // A listpack, a table of few fields, one of several buckets, and one that has become small again.
-    let shapes = [("packed", 20, 40), (long_key.as_str(), 4, 400), ("many", 2000, 30), ("shrunk", 900, 30)];
+    let shapes = [("packed", 20, 40), (long_key.as_str(), 4, 400), ("many", 512, 30), ("shrunk", 900, 30)];
     for (key, fields, bytes) in shapes {
         for number in 0..fields {
             client.cmd(&["HSET", key, &format!("f{number}"), &Kind::Order.value(number)[..bytes]]);
@@ -88,6 +88,37 @@ fn edits_of_all_hashes_cost_no_key_and_no_write() {
         assert_eq!(Kind::Order.verify_hashes(&mut client, 0..MANY), MANY, "{policy}");
         assert!(count(&mut client, "used_memory_peak") < SMALL_LIMIT_BYTES * 5 / 4);
     }
+}
+
+#[test]
+fn edited_hashes_stay_plain_while_there_is_room() {
+    let server = Server::start(SMALL_SERVER);
+    let mut client = server.connect();
+    Kind::Order.write_hashes(&mut client, 0..3 * FEW);
+    wait_until_compressed(&mut client, 3 * FEW);
+    Kind::Order.call_each(&mut client, 0..FEW / 2, "HSET", &["absexp", "1"]);
+    assert!((0..FEW / 2).all(|number| !is_compressed(&mut client, Kind::Order, number)));
+}
+
+#[test]
+fn a_table_of_many_fields_stays_plain() {
+    let (_server, mut client) = with_compressed(Kind::Order);
+    let mut request = vec!["HSET".to_owned(), "table".to_owned()];
+    request.extend((0..2000).map(|number| format!("a field or its value, number {number}")));
+    assert_eq!(client.cmd(&request).integer(), 1000);
+    assert!(client.line("MEMORY USAGE table").integer() > 60_000);
+}
+
+#[test]
+fn a_script_that_gives_fields_a_ttl_ends_at_the_ceiling() {
+    const SCRIPT: &str =
+        "for i = 0, 999 do redis.call('HGETEX', 'page:' .. i, 'EX', 100, 'FIELDS', 1, 'f') end";
+    let server = Server::start(SMALL_SERVER);
+    let mut client = server.connect();
+    Kind::Page.call_each(&mut client, 0..1000, "HSET", &["f", &Kind::Page.value(0).repeat(100)]);
+    wait_until_compressed(&mut client, 1000);
+    let reply = client.cmd(&["EVAL", SCRIPT, "0"]).to_string();
+    assert!(reply.contains("OOM"), "{reply}");
 }
 
 #[test]

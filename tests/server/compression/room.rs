@@ -1,7 +1,7 @@
 //! Compression comes before each kind of eviction, and never takes the room of writes.
 
 use super::with_compressed;
-use crate::support::documents::{FEW, Kind, SMALL_SERVER, count, noise, wait_until_compressed};
+use crate::support::documents::{FEW, Kind, SMALL_SERVER, count, info, noise, wait_until_compressed};
 use crate::support::server::{Server, steady, wait_until};
 
 #[test]
@@ -26,6 +26,28 @@ fn a_large_value_evicts_nothing_that_fits_compressed() {
     assert_eq!(server.connect().cmd(&["SET", "large", &noise(0, 23 << 20)]).text(), "OK");
     wait_until_compressed(&mut client, KEYS);
     assert_eq!(count(&mut client, "evicted_keys"), 0);
+}
+
+#[test]
+fn a_script_begins_compression_when_it_needs_the_room() {
+    const SCRIPT: &str = "for i = 1, 4000 do redis.call('SET', i, ARGV[1]) end return 1";
+    let server = Server::start(SMALL_SERVER);
+    let mut client = server.connect();
+    Kind::Order.write(&mut client, 0..2 * FEW);
+    wait_until("the dictionary is ready", || info(&mut client, "compression_state") == "ready");
+    assert_eq!(client.cmd(&["EVAL", SCRIPT, "0", &Kind::Order.value(0).repeat(8)]).to_string(), "1");
+    wait_until_compressed(&mut client, 3 * FEW);
+}
+
+#[test]
+fn copies_evict_nothing_before_the_first_training() {
+    let server = Server::start(SMALL_SERVER);
+    let mut client = server.connect();
+    client.cmd(&["SET", "page", &Kind::Page.value(0).repeat(150)]);
+    for number in 0..200 {
+        client.check(&format!("COPY page {number}"), "1");
+    }
+    client.check("DBSIZE", "201");
 }
 
 #[test]

@@ -112,16 +112,16 @@ fn redis_gets_whole_values_as_a_replica() {
 }
 
 #[test]
-fn other_readers_of_a_shutdown_snapshot_get_only_the_keys_in_memory() {
+fn a_stop_keeps_the_last_save_and_its_own_file_needs_the_tier() {
     let disk = Disk::new();
     let (mut server, mut client) = disk.with_cold_keys(&["--prefix-rule", "pinned: EVICT no"]);
     write(&mut client, "pinned:", 0..10);
-    client.check("EXPIRE key:0 1000", "1");
+    client.check_all("EXPIRE key:0 1000 => 1\nSAVE => OK");
     assert!(server.terminate().success(), "{}", server.output());
     if let Some(redis) = Server::start_redis(&["--dir", disk.path()]) {
         let mut client = redis.connect();
         wait_until("the snapshot is loaded", || info(&mut client, "loading") == "0");
-        assert_eq!((keys(&mut client), verify(&mut client, "pinned:", 0..10)), (10, 10));
+        assert_eq!((verify(&mut client, "key:", 0..KEYS), verify(&mut client, "pinned:", 0..10)), (KEYS, 10));
     }
     let (server, mut client) = disk.start(&["--flash-size", "0"]);
     assert_eq!(keys(&mut client), 10);

@@ -128,18 +128,18 @@ fn edit_entry<R>(
     found: Option<Found>,
     edit: impl FnOnce(&mut Hash, &mut Reply) -> EditOutcome<R>,
 ) -> Result<(R, KeyOutcome), Error> {
-    let stays_plain = match found.and_then(|found| cx.data.db(key).expansion_bytes(found)) {
-        Some(bytes) => growth::check_expansion(cx, key, bytes)?,
-        None => true,
-    };
+    let expansion_bytes = found.and_then(|found| cx.data.db(key).expansion_bytes(found));
+    if let Some(bytes) = expansion_bytes {
+        growth::check_expansion(cx, bytes)?;
+    }
     let now_ms = cx.data.now_ms();
     let reply = &mut *cx.reply;
     let db = cx.data.db(key);
     let edited = db.edit_value(key, found, now_ms, |hash| edit(hash, reply)).map_err(edit_error)?;
-    if !stays_plain {
-        db.compress_edited(key);
-    }
     db.sweep_after_edit();
+    if let (Some(bytes), (_, KeyOutcome::Changed)) = (expansion_bytes, &edited) {
+        growth::settle_expansion(cx, key, bytes);
+    }
     Ok(edited)
 }
 

@@ -173,7 +173,9 @@ fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
     if allocated_bytes(input.capacity()) > allowed_bytes {
         return None;
     }
-    input.share(value).map(Value::Str)
+    let shared = input.share(value)?;
+    cx.hub.hand_over_input(&cx.session.client, input.capacity());
+    Some(Value::Str(shared))
 }
 
 /// Counts the write of a string, and records it as `event`.

@@ -23,6 +23,7 @@ use larder_rdb::skipped::SkippedKeys;
 use larder_rdb::value_dump;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_store::capture::cold_keys::COLD_KEY_FIELD;
+use larder_store::value::rdb::kind;
 
 /// Requests of one pipeline.
 const PIPELINE_MAX: usize = 1024;
@@ -108,6 +109,9 @@ impl<T: ImportTarget> Copier<T> {
         let mut requests = Vec::new();
         for item in batch.items() {
             match item.context("cannot read the snapshot")? {
+                (_, Item::Key(key)) if key.kind == kind::COMPRESSED => {
+                    self.skipped.add("compressed by another server", 1)
+                }
                 (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key)),
                 (_, Item::Function(source)) => {
                     let commands =

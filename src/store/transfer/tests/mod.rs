@@ -78,7 +78,8 @@ pub(crate) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
                 ]
                 .concat(),
                 kept_until_ms,
-                raw,
+                // Each node's own sweep clears the flag of a hash.
+                raw && db.string(found).is_some(),
             );
             entries.insert(db.table.key(handle).to_vec(), value);
         }

@@ -12,9 +12,16 @@ use crate::value::rdb::{RdbReader, put_length};
 
 const LISTPACK: u8 = 0;
 const TABLE: u8 = 1;
+/// A hash with more fields is no record but a table, whose clients read single fields. Each of those reads would expand all others.
+const FIELDS_MAX: usize = 512;
 
 impl HashRef<'_> {
-    /// Replaces `out` with the flat form. Returns false if that exceeds `max_bytes`, or the hash has field TTLs.
+    /// Whether it has neither field TTLs nor too many fields.
+    pub(crate) fn may_flatten(self) -> bool {
+        self.next_expiry_ms().is_none() && self.len(0) <= FIELDS_MAX
+    }
+
+    /// Replaces `out` with the flat form. Returns false if that exceeds `max_bytes`, or the hash [has none](Self::may_flatten).
     pub(crate) fn flatten(self, max_bytes: usize, out: &mut Vec<u8>) -> bool {
         out.clear();
         out.push(if matches!(self, Self::Table(_)) { TABLE } else { LISTPACK });
@@ -27,12 +34,10 @@ impl HashRef<'_> {
             fits
         };
         match self {
+            _ if !self.may_flatten() => false,
             Self::Packed(pack) => pack.iter().all(|element| element.with_bytes(&mut put)),
             Self::WithTtl(_) => false,
-            Self::Table(table) => {
-                table.next_expiry_ms().is_none()
-                    && table.iter().all(|field| put(field.name) && put(field.value))
-            }
+            Self::Table(table) => table.iter().all(|field| put(field.name) && put(field.value)),
         }
     }
 }
