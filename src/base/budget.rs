@@ -185,7 +185,9 @@ impl Budget {
     pub fn data_max(&self) -> i64 {
         let clients_max =
             if self.turn == 0 { self.clients_max_by_eviction() } else { self.share() + self.margin() };
-        (self.limit + self.overdraft()).min(self.ceiling() - self.turn - self.clients.min(clients_max))
+        // What is in flight is copied once more under a lock, where nothing can be evicted: into a reply, a value or the log.
+        let clients = self.clients + self.in_flight.min(self.margin() / 2);
+        (self.limit + self.overdraft()).min(self.ceiling() - self.turn - clients.min(clients_max))
     }
 
     /// The memory of clients for which keys are evicted. They must give back whatever else they have taken beyond the margin.
@@ -377,7 +379,7 @@ mod tests {
 
         #[test]
         fn a_load_evicts_nothing_and_leaves_room_for_clients(budget in budgets(), wanted in 0..1_i64 << 30) {
-            let mut budget = Budget { data: budget.data.min(budget.level), clients: 0, turn: 0, ..budget };
+            let mut budget = Budget { data: budget.data.min(budget.level), clients: 0, in_flight: 0, turn: 0, ..budget };
             let wanted = wanted.min(budget.data_max() - budget.data);
             budget.level = budget.level_after_load(wanted);
             budget.data += wanted;

@@ -17,6 +17,7 @@ use crate::transport::threads::{NodeThreads, task_result};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_hub::memory::clients::ArrivingChange;
 use larder_store::transfer::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
 
 /// Bytes of changes that are worth a further thread: some 50 µs of work.
@@ -31,6 +32,8 @@ pub(super) struct AtomicBatch {
     pub changeset: u64,
     /// Each has whole changes only.
     pub chunks: Vec<Bytes>,
+    /// Counts those of a long batch until it is applied.
+    pub _memory: ArrivingChange,
     /// The wall clocks of the primary and of this node at the last message of the atomic batch.
     pub sent_ms: u64,
     pub received_ms: u64,

@@ -37,6 +37,7 @@ use larder_base::slot::Slot;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_hub::memory::clients::ArrivingChange;
 use larder_store::transfer::incoming::{ApplyError, LostKey};
 
 /// Bytes that a primary may send before they are applied. One message may exceed them.
@@ -561,9 +562,9 @@ impl ReplicaReceiver {
             if begun.as_ref().map_or(0, PartialBatch::bytes) + changes.len() > ATOMIC_BATCH_MAX_BYTES {
                 return Err(Some(PeerError::ReplicationOverload));
             }
-            let chunks = match begun {
+            let (memory, chunks) = match begun {
                 // Most atomic batches fit into one part, and need no copy of their bytes.
-                None if ends_batch => vec![message.payload.slice_ref(changes)],
+                None if ends_batch => (ArrivingChange::default(), vec![message.payload.slice_ref(changes)]),
                 begun => {
                     let mut batch = begun.unwrap_or_default();
                     batch.memory.add(&self.hub, changes.len());
@@ -572,13 +573,14 @@ impl ReplicaReceiver {
                         copies.batches.insert(shard, batch);
                         continue;
                     }
-                    batch.into_chunks()
+                    (std::mem::take(&mut batch.memory), batch.into_chunks())
                 }
             };
             batches.push(AtomicBatch {
                 shard,
                 changeset: number,
                 chunks,
+                _memory: memory,
                 sent_ms: message.sent_ms,
                 received_ms,
             });
