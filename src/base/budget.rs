@@ -185,9 +185,13 @@ impl Budget {
     pub fn data_max(&self) -> i64 {
         let clients_max =
             if self.turn == 0 { self.clients_max_by_eviction() } else { self.share() + self.margin() };
-        // What is in flight is copied once more under a lock, where nothing can be evicted: into a reply, a value or the log.
-        let clients = self.clients + self.in_flight.min(self.margin() / 2);
-        (self.limit + self.overdraft()).min(self.ceiling() - self.turn - clients.min(clients_max))
+        (self.limit + self.overdraft()).min(self.ceiling() - self.turn - self.clients.min(clients_max))
+    }
+
+    /// The room for one more copy of `relayed` bytes, which are on their way from or to another node. They are copied into a reply, a value
+    /// or the log under a lock, where nothing can be evicted.
+    pub fn transient(&self, relayed: i64) -> i64 {
+        relayed.clamp(0, self.margin() / 2)
     }
 
     /// The memory of clients for which keys are evicted. They must give back whatever else they have taken beyond the margin.

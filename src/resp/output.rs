@@ -4,6 +4,7 @@
 //! only appended, and move at most once. The buffer does not interpret its content. It only knows where its writer
 //! has noted an error, and that note stays with the error when output is cut or moved.
 
+use crate::long_reply::LongReplyPermit;
 use bytes::Bytes;
 use larder_base::limits;
 use std::collections::VecDeque;
@@ -70,6 +71,9 @@ pub struct Output {
     /// A lower bound, which holds while `is_read`; 0 for none.
     pub(crate) read_limit_bytes: usize,
     pub(crate) is_read: bool,
+    /// The threads that share the room of `limit_bytes`, or 0. Growth beyond half of this one's part needs the `permit`.
+    pub(crate) threads: usize,
+    pub(crate) permit: Option<LongReplyPermit>,
     /// Output was left out because of that bound, so the rest must not be sent.
     pub is_truncated: bool,
     /// The length of what was left out.
@@ -107,6 +111,11 @@ impl Output {
             // Growth needs the old and the new buffer at once. So the last step comes early, and its untouched pages cost nothing.
             let length = self.copied.len();
             let step = if length > room / LAST_STEP_FACTOR { room } else { length.max(additional_bytes) };
+            let is_long = self.threads > 1
+                && length + step > (self.limit_bytes / 2 / self.threads).max(limits::READ_BYTES);
+            if is_long && self.permit.is_none() {
+                self.permit = Some(LongReplyPermit::wait());
+            }
             self.copied.reserve_exact(step);
         }
         !self.is_truncated

@@ -27,6 +27,8 @@ pub struct ClientMemory {
     link_reply_bytes: AtomicUsize,
     /// The part of the sum for requests in flight, without the lent values.
     in_flight_bytes: AtomicUsize,
+    /// The requests and replies that are on their way from or to another node, also those of the turn.
+    pub(crate) relayed_bytes: AtomicUsize,
     /// The part of the sum for values that only replies keep alive.
     pub lent_values: LentValues,
     /// The memory of the threads' Lua interpreters and hot values as of the last tick. It is in the ledger, but not in the sum.
@@ -80,6 +82,7 @@ impl ClientMemory {
             &client.counted_in_flight_bytes,
             client.in_flight_bytes().min(bytes),
         );
+        replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, client.relayed_bytes());
         replace_share(&self.total_bytes, &client.counted_bytes, bytes);
         if client.has(flag::LINK) {
             replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
@@ -106,6 +109,7 @@ impl ClientMemory {
         replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, GONE);
         replace_share(&self.total_bytes, &client.counted_bytes, GONE);
         replace_share(&self.in_flight_bytes, &client.counted_in_flight_bytes, GONE);
+        replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, GONE);
         self.awaits_victims.store(false, Ordering::Relaxed);
     }
 }
@@ -155,9 +159,14 @@ impl Client {
         if self.has(flag::PUBSUB | flag::MONITOR | flag::STRANGER) {
             return 0;
         }
+        self.relayed_bytes()
+            + self.reserved_bytes.load(Ordering::Relaxed)
+            + self.output_memory_bytes.load(Ordering::Relaxed)
+    }
+
+    fn relayed_bytes(&self) -> usize {
         let bytes = |account: &AtomicUsize| account.load(Ordering::Relaxed);
-        let mut sum =
-            bytes(&self.gateway_bytes) + bytes(&self.reserved_bytes) + bytes(&self.output_memory_bytes);
+        let mut sum = bytes(&self.gateway_bytes);
         if self.has(flag::LINK) {
             sum += bytes(&self.query_bytes) + bytes(&self.query_free_bytes) + bytes(&self.queued_bytes);
         }

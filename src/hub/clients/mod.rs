@@ -208,8 +208,9 @@ pub struct Client {
     counted_bytes: AtomicUsize,
     /// On a link, the part of that share for unsent replies.
     counted_reply_bytes: AtomicUsize,
-    /// Its share of the sum for requests in flight.
+    /// Its shares of the sums for requests in flight, and for the relayed ones.
     counted_in_flight_bytes: AtomicUsize,
+    counted_relayed_bytes: AtomicUsize,
     pub net_input_bytes: Count,
     pub net_output_bytes: Count,
     /// Number of executed requests.
@@ -258,6 +259,7 @@ impl Client {
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),
             counted_in_flight_bytes: AtomicUsize::new(0),
+            counted_relayed_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),
             net_output_bytes: Count::default(),
             commands: Count::default(),

@@ -135,9 +135,9 @@ impl Hub {
         let in_flight =
             if config.maxmemory_clients == ClientsLimit::Auto { memory.in_flight_bytes() } else { 0 };
         let arriving = memory.arriving_bytes.load(Relaxed) as i64;
-        self.keyspace
-            .ledger
-            .set_clients(bytes + threads_bytes.cast_signed() + arriving, in_flight + arriving);
+        let relayed = memory.relayed_bytes.load(Relaxed) as i64 + arriving;
+        let unowned = arriving + self.keyspace.ledger.budget().transient(relayed);
+        self.keyspace.ledger.set_clients(bytes + threads_bytes.cast_signed() + unowned, in_flight + unowned);
         memory.free_bytes.store(
             Budget { clients: bytes, ..self.keyspace.ledger.budget() }
                 .room_without_asking()
@@ -145,7 +145,7 @@ impl Hub {
             Relaxed,
         );
         let mut max_bytes = bounds.max;
-        if in_flight + arriving > READ_BYTES as i64 && self.evict_keys_for_clients() && in_flight > 0 {
+        if in_flight + unowned > READ_BYTES as i64 && self.evict_keys_for_clients() && in_flight > 0 {
             max_bytes = max_bytes
                 .max(Budget { in_flight, ..self.keyspace.ledger.budget() }.clients_max_by_eviction());
         }

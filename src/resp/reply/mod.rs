@@ -12,6 +12,7 @@
 //! must be written by [`Reply::error`], [`Reply::error_line`] or [`Reply::relay`], and never by [`Reply::raw`].
 
 use crate::error::Error;
+use crate::long_reply::LongReplyPermit;
 use crate::output::{Output, OutputMark};
 use crate::reply_framing::find_errors;
 use bytes::Bytes;
@@ -400,6 +401,25 @@ impl Reply {
         let mut has_errors = false;
         find_errors(&encoded, |_| has_errors = true);
         if has_errors { self.relay(&encoded) } else { self.out.append_shared(encoded.into()) }
+    }
+
+    /// Lets long replies wait for the [`LongReplyPermit`], because this many threads have the same limit.
+    #[inline]
+    pub fn share_limit(&mut self, threads: usize) {
+        self.out.threads = threads;
+    }
+
+    /// Whether a reply has taken that permit.
+    #[inline]
+    pub fn has_permit(&self) -> bool {
+        self.out.permit.is_some()
+    }
+
+    /// Ends [`Self::share_limit`]. The caller drops the permit once it has counted the memory.
+    #[inline]
+    pub fn take_permit(&mut self) -> Option<LongReplyPermit> {
+        self.out.threads = 0;
+        self.out.permit.take()
     }
 
     /// See [`Output::has_errors`].

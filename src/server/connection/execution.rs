@@ -147,7 +147,7 @@ impl Connection {
             }
             rest = &rest[length..];
             budget.requests -= 1;
-            if reply.pending_bytes() as u64 > reply_bytes_max {
+            if reply.pending_bytes() as u64 > reply_bytes_max || reply.has_permit() {
                 break;
             }
         }
@@ -223,6 +223,9 @@ impl Connection {
         self.movable.protocol = reply.proto();
         reply.set_limit(0);
         reply.set_read_limit(0);
+        if let Some(_permit) = reply.take_permit() {
+            self.count_long_reply(worker, reply);
+        }
         if reply.is_truncated() {
             return self.evict_for_reply(worker, reply);
         }

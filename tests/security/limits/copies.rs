@@ -95,10 +95,10 @@ fn copies_are_bounded_at_a_gateway_and_its_replicas() {
     check_pipelines(gateway, &[0, 1, 2].map(|node| cluster.pid(node)));
 }
 
-/// The replies of scripts cannot wait, and together take more than the margin. With one thread, one is built at a time.
+/// The replies of scripts cannot wait, and together take more than the margin.
 #[test]
 fn keys_give_way_to_replies_until_their_clients_have_stalled() {
-    let server = Server::start(&[&["--maxmemory", "64mb", "--threads", "1"], &NEVER[..]].concat());
+    let server = Server::start(&[&FLAGS[..], &NEVER[..]].concat());
     let mut observer = server.connect();
     fill(&mut observer);
     let request = || {
