@@ -16,7 +16,7 @@ const LAST_STEP_FACTOR: usize = 8;
 const TAKEN_SLICES_MAX: usize = 64;
 
 /// A position in the output. Valid until earlier output is removed or a header is inserted before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OutputMark {
     /// Position in the copied bytes since the connection began.
     copied: u64,

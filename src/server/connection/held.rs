@@ -102,6 +102,8 @@ impl HeldReplies {
         {
             return last.awaited.writes.append(&mut awaited.writes);
         }
+        // The output before an earlier batch may leave at any time, and a mark within it would then be invalid.
+        let start = self.0.back().map_or(start, |last| start.max(last.start));
         self.0.push_back(HeldBatch { start, awaited });
     }
 
@@ -220,6 +222,21 @@ mod tests {
         connection.replication.record_applied(NODES[0], 0, 4);
         assert_eq!(connection.client.take_signals(), signal::RESUME);
         assert_eq!(connection.send(), Ok(vec![4]));
+    }
+
+    #[test]
+    fn a_batch_that_holds_all_output_begins_no_earlier_than_the_one_before() {
+        let mut connection = Connection::new();
+        connection.write(0, 1, false);
+        connection.write(0, 2, true);
+        connection.write(0, 3, true);
+        let last = connection.held.0.pop_back().expect("two batches");
+        connection.held.push(connection.reply.start(), last.awaited);
+        assert_eq!(connection.send(), Ok(vec![1]));
+        connection.replication.record_applied(NODES[0], 0, 2);
+        assert_eq!(connection.send(), Ok(vec![]));
+        connection.replication.record_applied(NODES[0], 0, 3);
+        assert_eq!(connection.send(), Ok(vec![2, 3]));
     }
 
     #[test]
