@@ -8,13 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::core::context::Cx;
 use crate::core::registry;
 use crate::core::session::{ReplyMemory, Session};
-use crate::core::spec::flags::DENYOOM;
 use crate::core::spec::rules::MultiRule;
 use larder_base::limits::{READ_BYTES, READ_MIN_BYTES};
 use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
-use larder_hub::memory::admission::REQUEST_COPIES_MAX;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
@@ -32,12 +30,12 @@ impl Session {
         let spec = command.spec;
         let (bytes, copies) = if spec.multi == MultiRule::Exec {
             (self.client.queued_bytes.load(Relaxed), usize::from(self.via_gateway()))
-        } else if spec.script.is_some() {
-            (args.span_bytes(), REQUEST_COPIES_MAX)
         } else {
-            // The copy that a write stores is data, for which it makes room itself.
-            let is_stored = spec.has(DENYOOM) && self.transaction.is_none() && !self.via_gateway();
-            (args.span_bytes(), usize::from(!is_stored))
+            // The copy that a write stores is data, for which it makes room itself. A script gets no arguments beyond its limit.
+            let bytes = args.span_bytes();
+            let is_kept = self.transaction.is_some() || self.via_gateway();
+            let enters_heap = spec.script.is_some() && bytes as u64 <= config.lua_limit_bytes();
+            (bytes, usize::from(is_kept) + usize::from(enters_heap))
         };
         let max_bytes = hub.client_bounds(config).request_max as usize;
         let wanted_bytes = (copies * bytes).min(max_bytes);

@@ -18,7 +18,7 @@ use larder_base::limits::READ_BYTES;
 use larder_base::lock::Mutex;
 use larder_config::Config;
 
-/// The most copies of its request that a command makes: a script has one in its heap, and one in a call or in its reply.
+/// The most copies of its request that a command asks for: one in a transaction or the gateway, and one in the heap of a script.
 pub const REQUEST_COPIES_MAX: usize = 2;
 
 /// The answer to a request for memory.

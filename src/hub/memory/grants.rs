@@ -130,9 +130,15 @@ impl Hub {
     /// Whether this node would soon drop the copies that grow further, so that their primaries should refuse writes.
     pub fn is_full_as_replica(&self) -> bool {
         let budget = self.keyspace.ledger.budget();
-        budget.excess() > 0
+        let is_full = budget.excess() > 0
             && budget.is_full_as_replica(
                 self.keyspace.evicts().then(|| self.process.grants.lock().evictable_bytes),
-            )
+            );
+        if !is_full {
+            return false;
+        }
+        // Half of the overdraft gives compression the time to make room.
+        let is_compressing = self.keyspace.hurry_sweep() || self.keyspace.is_making_room_by_compression();
+        !is_compressing || budget.excess() > budget.overdraft() / 2
     }
 }

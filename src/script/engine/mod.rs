@@ -310,10 +310,11 @@ impl Engine {
         let Self { lua, bridge, sandbox, error_handler, .. } = self;
         // Lua does not collect when an allocation fails, so the data and garbage of other runs must take no room from this one.
         bridge.limit_bytes.set(lua.used_memory() + self.limit_bytes);
-        if (run.keys.len() + run.argv.len()) * WORD_BYTES > self.limit_bytes {
+        let word_bytes = (run.keys.len() + run.argv.len()) * WORD_BYTES;
+        if word_bytes.max(run.keys.span_bytes() + run.argv.span_bytes()) > self.limit_bytes {
             return Err(failure::out_of_memory());
         }
-        // The request bounds the bytes of `KEYS` and `ARGV`. Without a limit mlua creates them without
+        // That bounds the bytes of `KEYS` and `ARGV`. Without a limit mlua creates them without
         // protected calls, and cannot fail. If an error returns before the limit is set again, `run` sets it.
         lua.set_memory_limit(0)?;
         let keys = keys_argv::sequence(lua, run.keys)?;

@@ -65,7 +65,7 @@ impl Connection {
             (input, start + used)
         };
         self.movable.has_waited &= input.len() - consumed == waiting_bytes;
-        self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
+        let had_reservation = self.guard.client.reserved_bytes.swap(0, Ordering::Relaxed) != 0;
         if self.movable.session.reply_memory == ReplyMemory::Refused {
             self.movable.session.reply_memory = ReplyMemory::Unasked;
         }
@@ -75,8 +75,13 @@ impl Connection {
             self.free_used_input();
         } else {
             self.movable.consumed = 0;
+            drop(input);
         }
         self.finish_batch(cx, scratch);
+        // EXEC would otherwise make room for the input and its reservation, too.
+        if had_reservation && self.movable.session.transaction.is_some() {
+            self.report(&mut scratch.worker);
+        }
         NextStep::Continue
     }
 
@@ -147,7 +152,8 @@ impl Connection {
             }
             rest = &rest[length..];
             budget.requests -= 1;
-            if reply.pending_bytes() as u64 > reply_bytes_max || reply.has_permit() {
+            // A long request or reply ends the batch, so that its memory is freed or counted before the next request.
+            if reply.pending_bytes() as u64 > reply_bytes_max || length > READ_BYTES || reply.has_permit() {
                 break;
             }
         }

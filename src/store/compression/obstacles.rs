@@ -8,9 +8,11 @@ use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::memory::arena::Handle;
 use larder_base::rng::Rng;
 
-/// The draws for all shards together, and those under one hold of a lock.
-const DRAWS: usize = 8192;
-const DRAWS_PER_STEP: usize = 16;
+/// The steps for all shards together. Each draws entries of about these bytes under one hold of a lock, within these bounds.
+const STEPS: usize = 512;
+const STEP_BYTES: usize = 64 * 1024;
+const DRAWS_MIN: usize = 8;
+const DRAWS_MAX: usize = 512;
 
 /// The memory that compression cannot reduce, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,14 +63,14 @@ impl Keyspace {
     pub fn compression_obstacles(&self) -> Obstacles {
         let mut obstacles = Obstacles::default();
         let mut rng = Rng::seeded(0);
-        let steps = (DRAWS / DRAWS_PER_STEP).div_ceil(self.shards());
+        let steps = STEPS.div_ceil(self.shards());
         let mut all_bytes = 0;
         let mut small_bytes = 0;
         for number in (0..self.shards()).cycle().take(steps * self.shards()) {
             let Some(shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { continue };
             for (_, db) in shard.dbs() {
-                let drawn: Vec<Handle> =
-                    (0..DRAWS_PER_STEP).filter_map(|_| db.table.arena.sample(&mut rng)).collect();
+                let draws = (STEP_BYTES / db.mean_entry_bytes().max(1)).clamp(DRAWS_MIN, DRAWS_MAX);
+                let drawn: Vec<Handle> = (0..draws).filter_map(|_| db.table.arena.sample(&mut rng)).collect();
                 let weight = db.table.index.entries() as f64 / (steps * drawn.len().max(1)) as f64;
                 if !drawn.is_empty() {
                     all_bytes +=

@@ -102,7 +102,7 @@ impl Keyspace {
 
     /// Begins to compress the edited hashes, too, because a write would be refused otherwise. Returns whether a sweep has work.
     /// The caller must hold no lock.
-    pub(crate) fn hurry_sweep(&self) -> bool {
+    pub fn hurry_sweep(&self) -> bool {
         let compression = &self.compression;
         if compression.is_sweeping() || compression.is_exhausted.load(Relaxed) {
             return compression.is_sweeping();

@@ -69,11 +69,10 @@ impl Keyspace {
             return Ok(());
         }
         self.require_compression();
-        if self.compression.spares_keys() {
-            let outgrown_bytes = || self.outgrown_bytes(shard);
-            if self.sweep_for(shard, slices, &outgrown_bytes, &|other| Some(self.lock(other))) {
-                return Ok(());
-            }
+        let sweep =
+            || self.sweep_for(shard, slices, &|| self.outgrown_bytes(shard), &|other| Some(self.lock(other)));
+        if self.compression.spares_keys() && sweep() {
+            return Ok(());
         }
         for _ in 0..slices {
             let bytes = self.outgrown_bytes(shard);
@@ -88,7 +87,9 @@ impl Keyspace {
             let mut slice = EvictionSlice::default();
             guard.evict_bytes(bytes, &mut slice);
             if slice.evicted == 0 && !slice.is_exhausted() {
-                return Err(OutOfMemory);
+                drop(guard);
+                let has_swept = self.hurry_sweep() && sweep();
+                return if has_swept || self.outgrown_bytes(shard) == 0 { Ok(()) } else { Err(OutOfMemory) };
             }
         }
         Ok(())

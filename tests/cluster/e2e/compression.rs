@@ -85,3 +85,19 @@ fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
     assert!(count(&mut cluster.connect(joined), "compressed_values") > 0);
     compare_copies(&cluster, written);
 }
+
+#[test]
+fn edits_of_hashes_that_fit_compressed_are_not_refused_in_a_database() {
+    const HASHES: usize = 60_000;
+    let flags = ["--maxmemory", "8mb", "--maxmemory-policy", "noeviction", "--threads", "1"];
+    let cluster = Cluster::start(1, &flags);
+    cluster.wait_ok();
+    let mut client = cluster.connect(0);
+    client.check("SELECT 3", "OK");
+    let stored = Kind::Order.call_each(&mut client, 0..HASHES, "HSET", &["data", "VALUE", "time", "0"]);
+    let count = stored.iter().take_while(|reply| !reply.is_error()).count() * 95 / 100;
+    Kind::Order.call_each(&mut client, count..HASHES, "DEL", &[]);
+    let edited = Kind::Order.call_each(&mut client, 0..count, "HSET", &["time", "0"]);
+    assert_eq!(edited.iter().filter(|reply| reply.is_error()).count(), 0);
+    assert_eq!(Kind::Order.verify_hashes(&mut client, 0..count), count);
+}

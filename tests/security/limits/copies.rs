@@ -85,7 +85,7 @@ fn copies_are_bounded_on_a_single_server() {
     let mut client = server.connect();
     fill(&mut client);
     let reply = client.cmd(&["EVAL", "return #ARGV[1]", "0", &"v".repeat(50 * MEGABYTE)]).to_string();
-    assert!(reply.contains("maxmemory"), "{reply}");
+    assert!(reply.contains("lua-memory-limit"), "{reply}");
     check_peaks(&[server.pid()], "an argument that cannot be copied");
 }
 
@@ -93,6 +93,22 @@ fn copies_are_bounded_on_a_single_server() {
 fn copies_are_bounded_at_a_gateway_and_its_replicas() {
     let (cluster, gateway) = start_cluster();
     check_pipelines(gateway, &[0, 1, 2].map(|node| cluster.pid(node)));
+}
+
+#[test]
+fn no_key_is_evicted_for_a_copy_that_is_never_made_or_freed_again() {
+    let server = Server::start(&[&FLAGS[..], &NEVER[..]].concat());
+    let mut client = server.connect();
+    fill(&mut client);
+    let keys = client.line("DBSIZE").integer();
+    assert!(client.cmd(&["EVAL", "return 1", "0", &"v".repeat(21 * MEGABYTE)]).is_error());
+    client.send_raw(
+        &[encode(&["MULTI"]), encode(&["SET", "k", &"v".repeat(16 * MEGABYTE)]), encode(&["EXEC"])].concat(),
+    );
+    for expected in ["OK", "QUEUED", "[OK]"] {
+        client.expect(expected);
+    }
+    assert!(client.line("DBSIZE").integer() > keys * 2 / 3);
 }
 
 /// The replies of scripts cannot wait, and together take more than the margin.
