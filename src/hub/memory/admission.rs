@@ -281,8 +281,9 @@ impl Hub {
         let config = self.config.load();
         ticket.take_if(|ticket| ticket.has_turn() && !ticket.keeps_turn(&config));
         self.count_client_memory(client, &config);
+        // A client that wants nothing more must not get a new turn, even in a shortage.
         if !ticket.as_ref().is_some_and(Ticket::has_turn)
-            && purpose.needed_room(wanted_bytes) <= self.client_bounds(&config).room
+            && purpose.needed_room(wanted_bytes) <= self.client_bounds(&config).room.max(0)
         {
             *ticket = None;
             return Grant::Granted;

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::sweep::{Sweeper, TURNOVER_SHARE};
+use super::values::RATIO_MAX;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
@@ -168,8 +169,10 @@ impl Keyspace {
             let excess = budget.excess().max(0);
             let sudden_bytes = self.compression.sudden_bytes.fetch_min(excess, Relaxed).min(excess);
             let tolerated_bytes = self.compression.bytes().cast_signed() + budget.allowance() + sudden_bytes;
-            // The sweep does not keep up with the writes.
-            if budget.excess() > budget.overdraft() + tolerated_bytes {
+            // The sweep does not keep up with the writes, or the data could not fit at any ratio.
+            if budget.excess() > budget.overdraft() + tolerated_bytes
+                || budget.data / RATIO_MAX as i64 > budget.limit
+            {
                 return false;
             }
             let Some(number) = self.compression.sweeping.load().without(busy).next_from(own) else {

@@ -89,10 +89,19 @@ fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
 #[test]
 fn edits_of_hashes_that_fit_compressed_are_not_refused_in_a_database() {
     const HASHES: usize = 60_000;
-    let flags = ["--maxmemory", "8mb", "--maxmemory-policy", "noeviction", "--threads", "1"];
+    let flags = [
+        "--maxmemory",
+        "8mb",
+        "--maxmemory-policy",
+        "noeviction",
+        "--threads",
+        "1",
+        "--gateway-port",
+        "6380",
+    ];
     let cluster = Cluster::start(1, &flags);
     cluster.wait_ok();
-    let mut client = cluster.connect(0);
+    let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("a connection");
     client.check("SELECT 3", "OK");
     let stored = Kind::Order.call_each(&mut client, 0..HASHES, "HSET", &["data", "VALUE", "time", "0"]);
     let count = stored.iter().take_while(|reply| !reply.is_error()).count() * 95 / 100;
