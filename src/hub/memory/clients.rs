@@ -123,6 +123,16 @@ impl Hub {
         bytes != 0
     }
 
+    /// Counts a long reply that the client's connection has yet to report, so that the next one finds room. The connection then clears
+    /// the reservation. The caller holds no lock.
+    #[cold]
+    pub fn count_long_reply(&self, client: &Client, bytes: usize) {
+        client.reserved_bytes.store(bytes, Relaxed);
+        self.count_client_memory(client, &self.config.load());
+        // Earlier replies, and the keys that any thread has evicted for this one, may have left their pages resident.
+        self.process.resident.count_incoming(&self.keyspace, bytes);
+    }
+
     /// Publishes the sum, evicts keys or clients if it exceeds its bound, and wakes those that have waited for memory.
     pub(super) fn balance_clients(&self, config: &Config) {
         let memory = &self.clients.memory;

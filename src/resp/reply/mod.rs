@@ -406,7 +406,7 @@ impl Reply {
     /// Lets long replies wait for the [`LongReplyPermit`], because this many threads have the same limit.
     #[inline]
     pub fn share_limit(&mut self, threads: usize) {
-        self.out.threads = threads;
+        self.out.threads = if self.out.limit_bytes == 0 { 0 } else { threads };
     }
 
     /// Whether a reply has taken that permit.

@@ -116,17 +116,6 @@ impl Connection {
         }
     }
 
-    /// Counts a long reply before it is sent, so that the next one finds room.
-    #[cold]
-    pub(super) fn count_long_reply(&mut self, worker: &WorkerLocal, reply: &Reply) {
-        let client = &self.guard.client;
-        let bytes = reply.memory_bytes().saturating_sub(client.output_memory_bytes.load(Ordering::Relaxed));
-        let reserved_bytes = client.reserved_bytes.swap(bytes, Ordering::Relaxed);
-        worker.hub.count_client_memory(client, worker.state.config());
-        client.reserved_bytes.store(reserved_bytes, Ordering::Relaxed);
-        self.must_report = true;
-    }
-
     /// Closes the connection without any of its replies, because a part of them is missing.
     #[cold]
     pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {

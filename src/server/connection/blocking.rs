@@ -10,6 +10,7 @@
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::Duration;
 
@@ -222,6 +223,8 @@ impl Connection {
     }
 
     fn clear_blocked(&mut self, scratch: &mut Scratch) {
+        // The script thread may have counted the reply.
+        self.must_report |= self.guard.client.reserved_bytes.swap(0, Ordering::Relaxed) != 0;
         self.movable.blocked = None;
         scratch.worker.hub.clients.set_blocked(&self.guard.client, false);
     }

@@ -230,7 +230,11 @@ impl Connection {
         reply.set_limit(0);
         reply.set_read_limit(0);
         if let Some(_permit) = reply.take_permit() {
-            self.count_long_reply(worker, reply);
+            let client = &self.guard.client;
+            let known_bytes = client.output_memory_bytes.load(Ordering::Relaxed);
+            worker.hub.count_long_reply(client, reply.memory_bytes().saturating_sub(known_bytes));
+            client.reserved_bytes.store(0, Ordering::Relaxed);
+            self.must_report = true;
         }
         if reply.is_truncated() {
             return self.evict_for_reply(worker, reply);

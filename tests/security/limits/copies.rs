@@ -127,10 +127,13 @@ fn keys_give_way_to_replies_until_their_clients_have_stalled() {
         ]);
         client
     };
-    let mut clients: Vec<Client> = (0..4).map(|_| request()).collect();
-    for client in &mut clients {
-        assert_eq!(client.reply().items().len(), 90);
-    }
+    // Each client reads in its own thread, because one that waited for the others would have stalled.
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            let mut client = request();
+            scope.spawn(move || assert_eq!(client.reply().items().len(), 90));
+        }
+    });
     assert_eq!(count(&mut observer, "evicted_clients"), 0);
     let _stalled: Vec<Client> = (0..4).map(|_| request()).collect();
     wait_until("a stalled client is disconnected", || {
