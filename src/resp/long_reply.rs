@@ -65,16 +65,20 @@ impl Drop for LongReplyPermit {
 #[cfg(test)]
 mod tests {
     use std::thread;
-    use std::time::Instant;
+
+    use larder_base::clock::Clock;
+    use larder_base::os::{OS, OperatingSystem};
 
     use super::{LongReplyPermit, POLL, POLLS_OF_BLOCKED_MAX};
 
     #[test]
     fn the_permit_is_taken_over_once_its_holder_blocks() {
         let _permit = LongReplyPermit::wait();
-        let start = Instant::now();
+        let clock = Clock::system();
+        let end_ms = clock.mono_ms() + (4 * POLLS_OF_BLOCKED_MAX * POLL).as_millis() as u64;
+        let knows_threads = OS.thread_id() != 0;
         let waiter = thread::spawn(LongReplyPermit::wait);
-        while cfg!(target_os = "linux") && start.elapsed() < 4 * POLLS_OF_BLOCKED_MAX * POLL {
+        while knows_threads && clock.mono_ms() < end_ms {
             assert!(!waiter.is_finished(), "the holder was working");
         }
         waiter.join().unwrap();
