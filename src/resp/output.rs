@@ -71,8 +71,10 @@ pub struct Output {
     /// A lower bound, which holds while `is_read`; 0 for none.
     pub(crate) read_limit_bytes: usize,
     pub(crate) is_read: bool,
-    /// The threads that share the room of `limit_bytes`, or 0. Growth beyond half of this one's part needs the `permit`.
+    /// The threads that share the room of `limit_bytes`, or 0. Growth beyond this one's part of `unguarded_bytes` needs the `permit`.
     pub(crate) threads: usize,
+    /// What those threads may build together without the permit.
+    pub(crate) unguarded_bytes: usize,
     pub(crate) permit: Option<LongReplyPermit>,
     /// Output was left out because of that bound, so the rest must not be sent.
     pub is_truncated: bool,
@@ -112,7 +114,7 @@ impl Output {
             let length = self.copied.len();
             let step = if length > room / LAST_STEP_FACTOR { room } else { length.max(additional_bytes) };
             let is_long = self.threads > 1
-                && length + step > (self.limit_bytes / 2 / self.threads).max(limits::READ_BYTES);
+                && length + step > (self.unguarded_bytes / self.threads).max(limits::READ_BYTES);
             if is_long && self.permit.is_none() {
                 self.permit = Some(LongReplyPermit::wait());
             }

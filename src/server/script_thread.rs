@@ -71,7 +71,8 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     let Some(mut parked) = take_request(waiter) else { return };
     parked.session.run_mode = RunMode::Offloaded;
     worker.refresh_now();
-    parked.reply.share_limit(worker.hub.stats.workers.len() + 1);
+    let shared_bytes = worker.hub.config.load().shared_limit_bytes() as usize;
+    parked.reply.share_limit(worker.hub.stats.workers.len() + 1, shared_bytes);
     let mut is_done = true;
     // Another script may have the script lock or a declared key, or the slot may be about to migrate.
     while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry && !waiter.client.is_killed() {

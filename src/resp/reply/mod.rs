@@ -403,9 +403,11 @@ impl Reply {
         if has_errors { self.relay(&encoded) } else { self.out.append_shared(encoded.into()) }
     }
 
-    /// Lets long replies wait for the [`LongReplyPermit`], because this many threads have the same limit.
+    /// Lets long replies wait for the [`LongReplyPermit`], because this many threads have the same limit. Without it, they may
+    /// together build `shared_bytes`. That must not depend on the free memory, which writes may have taken since it was measured.
     #[inline]
-    pub fn share_limit(&mut self, threads: usize) {
+    pub fn share_limit(&mut self, threads: usize, shared_bytes: usize) {
+        self.out.unguarded_bytes = shared_bytes;
         self.out.threads = if self.out.limit_bytes == 0 { 0 } else { threads };
     }
 

@@ -110,7 +110,7 @@ impl Connection {
         }
         let taken_bytes = reply.pending_bytes() + self.guard.client.reserved_bytes.load(Ordering::Relaxed);
         reply.set_limit(taken_bytes + limit_bytes);
-        reply.share_limit(self.guard.context.hub.stats.workers.len());
+        reply.share_limit(self.guard.context.hub.stats.workers.len(), config.shared_limit_bytes() as usize);
         if self.movable.session.link().is_none() {
             reply.set_read_limit(taken_bytes + config.shared_limit_bytes() as usize);
         }
