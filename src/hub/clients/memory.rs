@@ -35,8 +35,6 @@ pub struct ClientMemory {
     pub(crate) threads_bytes: AtomicU64,
     /// The long changes that are arriving from primaries. They are in flight, but not in the sum either.
     pub(crate) arriving_bytes: Arc<AtomicUsize>,
-    /// The bytes by which the sum was last below its bound.
-    pub(crate) free_bytes: AtomicUsize,
     pub(crate) awaits_victims: AtomicBool,
     pub(crate) evicted: AtomicU64,
     pub(crate) eviction: Mutex<()>,

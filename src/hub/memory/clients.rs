@@ -90,7 +90,9 @@ impl Hub {
         if bytes == 0 || config.maxmemory_clients != ClientsLimit::Auto {
             return bytes;
         }
-        self.clients.memory.free_bytes.load(Relaxed).max(bytes / 2)
+        let budget =
+            Budget { clients: self.clients.memory.bytes().cast_signed(), ..self.keyspace.ledger.budget() };
+        (budget.room_without_asking().clamp(0, UNLIMITED) as usize).max(bytes / 2)
     }
 
     /// As [`Self::reply_limit_bytes`], for the gateway and its links, which subtract the replies that they have.
@@ -148,12 +150,6 @@ impl Hub {
         let relayed = memory.relayed_bytes.load(Relaxed) as i64 + arriving;
         let unowned = arriving + self.keyspace.ledger.budget().transient(relayed);
         self.keyspace.ledger.set_clients(bytes + threads_bytes.cast_signed() + unowned, in_flight + unowned);
-        memory.free_bytes.store(
-            Budget { clients: bytes, ..self.keyspace.ledger.budget() }
-                .room_without_asking()
-                .clamp(0, UNLIMITED) as usize,
-            Relaxed,
-        );
         let mut max_bytes = bounds.max;
         if in_flight + unowned > READ_BYTES as i64 && self.evict_keys_for_clients() && in_flight > 0 {
             max_bytes = max_bytes

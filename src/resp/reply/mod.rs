@@ -404,7 +404,7 @@ impl Reply {
     }
 
     /// Lets long replies wait for the [`LongReplyPermit`], because this many threads have the same limit. Without it, they may
-    /// together build `shared_bytes`. That must not depend on the free memory, which writes may have taken since it was measured.
+    /// together build `shared_bytes`.
     #[inline]
     pub fn share_limit(&mut self, threads: usize, shared_bytes: usize) {
         self.out.unguarded_bytes = shared_bytes;

@@ -142,3 +142,20 @@ fn keys_give_way_to_replies_until_their_clients_have_stalled() {
     });
     check_peaks(&[server.pid()], "replies of scripts");
 }
+
+/// The cache fills faster than the timer measures its free memory.
+#[test]
+fn a_reply_cannot_take_the_memory_that_keys_have_just_taken() {
+    let server = Server::start(&[&FLAGS[..], &NEVER[..]].concat());
+    let mut client = server.connect();
+    for number in 0..60 {
+        client.check(&format!("SETRANGE fill:{number} 999999 x"), "1000000");
+    }
+    let script = "local t, v = {}, string.rep('v', 100000) for i = 1, 700 do t[i] = v end return t";
+    client.send(&["EVAL", script, "0"]);
+    let mut observer = server.connect();
+    wait_until("the script has run", || {
+        observer.line("INFO commandstats").to_string().contains("cmdstat_eval")
+    });
+    check_peaks(&[server.pid()], "a reply after fast writes");
+}
