@@ -195,10 +195,12 @@ fn a_full_replica_stops_the_growth_of_a_database() {
     write(&mut primary, 1, "job", KEYS * 5 / 8);
     primary.hub.keyspace.ledger.add_pressure(1);
     primary.hub.check_memory();
-    // A write may end a resize of the table, and so make room for others. So this counts bytes, and not writes.
+    // A write may end a resize of the table, and so make room for others. So the number of refusals varies.
     let before_bytes = primary.hub.keyspace.counted_bytes();
-    assert!(write(&mut primary, 1, "more", 10) > 0);
-    assert!(primary.hub.keyspace.counted_bytes() < before_bytes + 2 * VALUE.len() as u64);
+    for number in 0..10 {
+        let has_grown = primary.hub.keyspace.counted_bytes() > before_bytes;
+        assert_eq!(write(&mut primary, 1, &format!("more{number}:"), 1), usize::from(has_grown));
+    }
     assert_eq!(write(&mut primary, 0, "page", 10), 0);
     // The replica no longer reports.
     primary.hub.check_memory();
