@@ -24,6 +24,8 @@ pub const WASTE_MIN_BYTES: u64 = 2 << 20;
 pub const SMALL_WRITE_BYTES: usize = 4096;
 /// Each tick of the timer drains the excess divided by this. More would overshoot, because replicas follow with a delay.
 const DRAIN_DIVISOR: i64 = 8;
+/// Buffers come and go, so the data of a full node dips by up to its allowance divided by this.
+const DIP_DIVISOR: i64 = 8;
 /// In a shortage, a client must send or receive [a part of its memory](progress_bytes) in this time.
 pub const PROGRESS_MS: u64 = 3_000;
 /// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then it evicts for them.
@@ -273,15 +275,22 @@ impl Budget {
         portion((self.excess() - self.leaving).max(0), surplus.max(0), all_surpluses)
     }
 
+    /// The level at which the data stops growing. It does not follow a mere dip, or each one would cost keys for as long as a
+    /// replica reports pressure.
+    pub fn level_without_growth(&self) -> i64 {
+        if self.level - self.data > self.allowance() / DIP_DIVISOR { self.data } else { self.level }
+    }
+
     /// One tick of the timer. `pressure` is the largest debt that a replica has reported since the last one.
     pub fn adjust(&self, situation: Situation, pressure: i64) -> Adjustment {
-        let mut level = self.level.min(self.data);
-        if pressure == 0 {
+        let level = if pressure == 0 {
             // A node below its own grant exceeds its limit by the allowance, which the primaries of its copies then free.
             let granted =
                 (self.data - situation.own_surplus).min(self.data.max(self.limit + self.allowance()));
-            level = level.max(self.limit).max(granted);
-        }
+            self.level.min(self.data).max(self.limit).max(granted)
+        } else {
+            self.level_without_growth()
+        };
         let overdraft = if situation.evicts { self.overdraft() } else { 0 };
         let own_debt =
             if situation.is_settled { self.debt(situation.own_surplus, situation.all_surpluses) } else { 0 };
@@ -401,6 +410,17 @@ mod tests {
             }
             prop_assert_eq!(budget.data, if is_settled { before.min(budget.limit) } else { before });
             prop_assert!((budget.limit..=budget.limit.max(budget.data)).contains(&budget.level));
+        }
+
+        #[test]
+        fn the_least_pressure_costs_a_full_node_no_memory(limit in 1_i64 << 20..1 << 40, dips in vec(1..16_384_i64, 100)) {
+            let mut budget = Budget::of(limit.cast_unsigned());
+            for dip in dips {
+                budget.data = budget.level - dip;
+                let adjustment = budget.adjust(Situation { evicts: true, ..Situation::default() }, 1);
+                prop_assert_eq!((adjustment.level, adjustment.drain), (limit, 0));
+                budget.level = adjustment.level;
+            }
         }
 
         #[test]

@@ -139,7 +139,7 @@ impl Ledger {
         }
         let data = self.data_bytes();
         if self.pressure.fetch_max(i64::try_from(bytes).unwrap_or(data).min(data), Relaxed) == 0 {
-            self.level.fetch_min(data, Relaxed);
+            self.level.fetch_min(self.budget().level_without_growth(), Relaxed);
         }
     }
 
