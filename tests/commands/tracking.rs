@@ -645,3 +645,18 @@ fn disconnected_clients_are_removed_from_the_table() {
         info(&mut other, "tracking_clients") == 0 && info(&mut other, "tracking_total_keys") == 0
     });
 }
+
+#[test]
+fn a_redirection_is_broken_once_its_target_has_the_reply_to_quit() {
+    let server = Server::start(&["--threads", "2"]);
+    let mut client = server.connect().hello3();
+    for _ in 0..500 {
+        let mut target = server.connect();
+        let id = target.line("CLIENT ID").integer();
+        client.check_all(&format!("CLIENT TRACKING OFF => OK\nCLIENT TRACKING ON REDIRECT {id} => OK"));
+        client.line("GET k");
+        target.check("QUIT", "OK");
+        client.check("SET k v", "OK");
+        assert_eq!(notices(&mut client), [format!(">[\"tracking-redir-broken\", {id}]")]);
+    }
+}

@@ -640,6 +640,8 @@ impl Tracking {
 fn redirect_target(clients: &Clients, client: &Arc<Client>) -> Option<(Arc<Client>, bool)> {
     match client.tracking_redirect.load(Ordering::Relaxed) {
         0 => Some((Arc::clone(client), false)),
-        id => Some((clients.get(id)?, true)),
+        id => {
+            Some((clients.get(id).filter(|target| !target.has(flag::CLOSING) && !target.is_killed())?, true))
+        }
     }
 }
