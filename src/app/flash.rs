@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use tracing::{info, warn};
 
 use larder_base::file::create_directory;
 use larder_base::text::human_memory;
 use larder_config::Config;
+use larder_config::choices::EvictionPolicy;
 use larder_hub::Hub;
 use larder_store::flash::Options;
 
@@ -24,13 +26,27 @@ pub(crate) fn open(hub: &Hub, config: &Config) -> anyhow::Result<()> {
         daily_bytes: config.flash_daily_bytes(),
         memory_bytes: config.maxmemory.bytes(),
         clock: hub.clock.clone(),
+        bypasses_buffers: config.debug_spill_all,
     };
-    hub.keyspace.open_flash(options, config.debug_spill_all)?;
+    hub.keyspace.open_flash(options)?;
     let keyspace = Arc::clone(&hub.keyspace);
     hub.config.on_change(Box::new(move |_: &Config, after: &Config| {
         keyspace.set_flash_daily_bytes(after.flash_daily_bytes());
         Ok(())
     }));
-    tracing::info!("cold values go to {} ({})", path.display(), human_memory(config.flash_size));
+    if config.maxmemory.bytes() == 0 {
+        warn!("the flash tier stays idle, because memory has no limit; set maxmemory");
+    } else if config.maxmemory_policy == EvictionPolicy::NoEviction {
+        warn!(
+            "the flash tier stays idle, because it takes only values that may be evicted; set maxmemory-policy to allkeys-lru"
+        );
+    } else {
+        let ttl = if config.maxmemory_policy.is_volatile() { "a TTL of" } else { "no TTL or one of" };
+        info!(
+            "cold values go to {} ({}), if they are strings or compressed hashes of at least 512 bytes, with {ttl} more than a minute",
+            path.display(),
+            human_memory(config.flash_size)
+        );
+    }
     Ok(())
 }

@@ -12,7 +12,7 @@ const PROGRAM_BYTES: u64 = 8 << 20;
 const ALLOWANCE_DIVISOR: i64 = 32;
 /// and at least this.
 const ALLOWANCE_MIN_BYTES: i64 = 256 << 10;
-/// Pinned keys, the databases 1 to 15 of a node, the stubs of the flash tier and one request may each take this *share* of the limit.
+/// Pinned keys, the databases 1 to 15 of a node and one request may each take this *share* of the limit.
 pub const SHARE_PERCENT: i64 = 50;
 /// Free cells count as available up to the limit divided by this. Beyond that, writers defragment.
 const FREE_CELLS_DIVISOR: i64 = 64;
@@ -235,6 +235,11 @@ impl Budget {
         let taken = self.data + self.turn + heap + (self.clients - self.margin() / 2).max(0);
         // A result that is larger than the limit could never stay.
         (self.ceiling() - taken).min(self.limit).max(self.allowance() - earlier).max(0)
+    }
+
+    /// The bytes that clients may add while the flash tier has yet to write the values that they displace.
+    pub fn room_ahead_of_disk(&self) -> i64 {
+        (self.level + self.overdraft() / 2).min(self.data_max()) - self.data
     }
 
     /// The level after a load or a new copy has added `wanted`, so that clients' writes do not evict for it.

@@ -192,7 +192,10 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         write_order::check_late(cx, command.spec, &args.as_args())?;
     }
     if cx.worker.has_flash {
-        cold_values::promote(cx, transaction.queue.iter().map(|(command, args)| (*command, args.as_args())))?;
+        cold_values::fetch_for_transaction(
+            cx,
+            transaction.queue.iter().map(|(command, args)| (*command, args.as_args())),
+        )?;
     }
     run_commands(cx, transaction)
 }

@@ -1,17 +1,10 @@
 //! The budget of writes, which bounds the wear of the disk: a token bucket that holds the bytes of one day.
 
-const DAY_NS: u128 = 24 * 3600 * 1_000_000_000;
-/// The budget is short below this part of a day's bytes.
-const SHORT_DIVISOR: u64 = 4;
+use crate::ring::RECORD_BYTES_MAX;
 
-/// The claim of a record to the budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Worth {
-    /// The value was never read. It is refused when the budget is short.
-    Unread,
-    /// The value was read. It is admitted while any budget is left.
-    Read,
-}
+const DAY_NS: u128 = 24 * 3600 * 1_000_000_000;
+/// The budget counts as spent below this part of a day's bytes, so that the trickle of its refill does not change that.
+const SPENT_DIVISOR: u64 = 64;
 
 /// The default has no limit.
 #[derive(Default)]
@@ -44,12 +37,13 @@ impl Budget {
         self.daily_bytes - self.spent.div_ceil(DAY_NS) as u64
     }
 
-    pub(crate) fn admits(&self, bytes: u64, worth: Worth) -> bool {
-        let needed_bytes = match worth {
-            Worth::Unread => bytes.max(self.daily_bytes / SHORT_DIVISOR),
-            Worth::Read => bytes,
-        };
-        self.daily_bytes == 0 || self.left_bytes() >= needed_bytes
+    pub(crate) fn admits(&self, bytes: u64) -> bool {
+        self.daily_bytes == 0 || self.left_bytes() >= bytes
+    }
+
+    /// Whether the budget counts as spent once these bytes are written.
+    pub(crate) fn is_spent_after(&self, bytes: u64) -> bool {
+        !self.admits(bytes + (self.daily_bytes / SPENT_DIVISOR).max(RECORD_BYTES_MAX as u64))
     }
 
     /// Takes bytes that [`Self::admits`] has allowed.

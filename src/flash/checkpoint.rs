@@ -8,12 +8,13 @@ use crate::disk::BLOCK_BYTES;
 use crate::ring::Location;
 
 /// The first word of the text, which names its format.
-const FORMAT: &str = "ring1";
+const FORMAT: &str = "ring2";
 
 /// The state of the ring at the end of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Checkpoint {
     pub(crate) run_id: u64,
+    pub(crate) hash_seed: u64,
     pub(crate) ring_bytes: u64,
     pub(crate) floor: u64,
     /// A multiple of the block size.
@@ -25,7 +26,13 @@ impl Checkpoint {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut words = text.strip_prefix(FORMAT)?.strip_prefix(' ')?.split(' ');
         let mut number = || words.next()?.parse::<u64>().ok();
-        let parsed = Self { run_id: number()?, ring_bytes: number()?, floor: number()?, head: number()? };
+        let parsed = Self {
+            run_id: number()?,
+            hash_seed: number()?,
+            ring_bytes: number()?,
+            floor: number()?,
+            head: number()?,
+        };
         let is_valid = words.next().is_none()
             && parsed.ring_bytes > 0
             && parsed.ring_bytes.is_multiple_of(BLOCK_BYTES as u64)
@@ -37,7 +44,11 @@ impl Checkpoint {
 
 impl fmt::Display for Checkpoint {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{FORMAT} {} {} {} {}", self.run_id, self.ring_bytes, self.floor, self.head)
+        write!(
+            out,
+            "{FORMAT} {} {} {} {} {}",
+            self.run_id, self.hash_seed, self.ring_bytes, self.floor, self.head
+        )
     }
 }
 

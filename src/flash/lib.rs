@@ -8,7 +8,6 @@
 //! tier        the interface, and the thread that writes
 //! read        reads, and their pool of threads
 //! ring        positions and write buffers
-//! recent      finds records that need no second write
 //! budget      bounds the bytes written in a day
 //! checkpoint  carries locations over a restart
 //! file        creates, locks and sizes the file; its header
@@ -22,18 +21,16 @@ mod checkpoint;
 mod disk;
 mod file;
 mod read;
-mod recent;
 mod ring;
 mod stats;
 #[cfg(test)]
 mod tests;
 mod tier;
 
-pub use crate::budget::Worth;
 pub use crate::checkpoint::Rebase;
 pub use crate::disk::Fault;
 pub use crate::file::{OpenError, SIZE_MIN_BYTES};
 pub use crate::read::{PendingRead, ReadError};
-pub use crate::ring::{Location, RECORD_BYTES_MAX};
+pub use crate::ring::Location;
 pub use crate::stats::{FlashStats, LATENCY_BOUNDS_US, Trouble};
-pub use crate::tier::{Flash, Options};
+pub use crate::tier::{Flash, Options, Refusal};

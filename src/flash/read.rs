@@ -1,16 +1,15 @@
 //! Reads: from the buffers at once, or from the disk by a pool of threads.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::thread;
 
+use bytes::Bytes;
 use larder_base::lock::{Condvar, Mutex};
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::disk::READERS_MAX;
-use crate::recent::Recent;
 use crate::ring::Location;
 use crate::tier::{STACK_BYTES, STALL_POLL, Shared};
 
@@ -23,58 +22,50 @@ pub enum ReadError {
     /// The bytes have another hash, or the location is invalid.
     #[error("the value is damaged on the flash disk")]
     Damaged,
-    /// The read has failed, or the write of the record had.
+    /// The read has failed.
     #[error("the flash disk has an I/O error")]
     Io,
     /// The disk is stalled. The record may be readable later.
     #[error("the flash disk does not answer")]
     TimedOut,
-    /// The tier has turned off for good.
-    #[error("the flash tier is off")]
-    Off,
 }
 
-type Outcome = Result<Vec<u8>, ReadError>;
+type Outcome = Result<Bytes, ReadError>;
 
 struct Request {
     location: Location,
-    /// The end of the record, if that was still in a buffer.
-    tail: Vec<u8>,
-    waker: Waker,
     outcome: Mutex<Option<Outcome>>,
     finished: Condvar,
 }
 
-/// A read that has started. Dropping it cancels the read.
+/// A read that has started. Dropping its last clone cancels the read.
+#[derive(Clone)]
 pub struct PendingRead {
     shared: Arc<Shared>,
     request: Arc<Request>,
 }
 
 impl PendingRead {
-    pub(crate) fn start(shared: &Arc<Shared>, location: Location, waker: Waker) -> Self {
-        let buffered = {
-            let state = shared.state.lock();
-            state.check(location).map(|()| state.ring.buffered_tail(location))
-        };
-        let mut tail = Vec::new();
-        let outcome = match buffered {
+    pub(crate) fn start(
+        shared: &Arc<Shared>,
+        location: Location,
+        earlier_reads: usize,
+        waker: &Waker,
+    ) -> Self {
+        let mut state = shared.state.lock();
+        let outcome = match state.ring.check(location) {
             Err(error) => Some(Err(error)),
-            Ok(record) if record.len() == location.length as usize => {
-                shared.state.lock().stats.buffer_reads += 1;
-                Some(verify(shared, location, record))
+            Ok(()) if location.position >= state.ring.written() && !shared.bypasses_buffers => {
+                state.stats.buffer_reads += 1;
+                Some(verify(shared, location, state.ring.buffered_tail(location)))
             }
-            Ok(_) if shared.disk.is_stalled() => Some(Err(ReadError::TimedOut)),
-            Ok(part) => {
-                tail = part;
-                None
-            }
+            Ok(()) => shared.disk.is_stalled().then_some(Err(ReadError::TimedOut)),
         };
+        drop(state);
         let needs_disk = outcome.is_none();
-        let outcome = Mutex::new(outcome);
-        let request = Arc::new(Request { location, tail, waker, outcome, finished: Condvar::new() });
+        let request = Arc::new(Request { location, outcome: Mutex::new(outcome), finished: Condvar::new() });
         if needs_disk {
-            enqueue(shared, &request);
+            enqueue(shared, &request, earlier_reads, waker);
         }
         Self { shared: Arc::clone(shared), request }
     }
@@ -95,11 +86,11 @@ impl PendingRead {
     ///
     /// # Errors
     /// The record cannot be read.
-    pub fn wait(self) -> Result<Vec<u8>, ReadError> {
+    pub fn wait(&self) -> Result<Bytes, ReadError> {
         let mut outcome = self.request.outcome.lock();
         loop {
             self.notice_timeout(&mut outcome);
-            if let Some(outcome) = outcome.take() {
+            if let Some(outcome) = outcome.clone() {
                 return outcome;
             }
             self.request.finished.wait_for(&mut outcome, STALL_POLL);
@@ -126,10 +117,18 @@ pub(crate) struct Pool {
     changed: Condvar,
 }
 
+struct Job {
+    request: Weak<Request>,
+    waker: Waker,
+}
+
+/// Callers take turns: the n-th read of each one is in the n-th round from its arrival.
 #[derive(Default)]
 struct Queue {
-    /// One for each [`PendingRead`]. Those of dropped ones are skipped, and a stalled disk gets no more.
-    requests: VecDeque<Weak<Request>>,
+    /// One for each [`PendingRead`], by round and arrival. Those of dropped ones are skipped, and a stalled disk gets no more.
+    jobs: BTreeMap<(usize, u64), Job>,
+    round: usize,
+    arrivals: u64,
     threads: usize,
     idle_threads: usize,
     is_stopped: bool,
@@ -142,20 +141,22 @@ impl Pool {
         self.changed.notify_all();
     }
 
-    fn next(&self) -> Option<Weak<Request>> {
+    fn next(&self) -> Option<Job> {
         let mut queue = self.queue.lock();
-        while queue.requests.is_empty() && !queue.is_stopped {
+        while queue.jobs.is_empty() && !queue.is_stopped {
             queue.idle_threads += 1;
             self.changed.wait(&mut queue);
             queue.idle_threads -= 1;
         }
-        queue.requests.pop_front()
+        let ((round, _), job) = queue.jobs.pop_first()?;
+        queue.round = round;
+        Some(job)
     }
 }
 
-fn enqueue(shared: &Arc<Shared>, request: &Arc<Request>) {
+fn enqueue(shared: &Arc<Shared>, request: &Arc<Request>, earlier_reads: usize, waker: &Waker) {
     let mut queue = shared.pool.queue.lock();
-    if queue.requests.len() >= queue.idle_threads && queue.threads < READERS_MAX {
+    if queue.jobs.len() >= queue.idle_threads && queue.threads < READERS_MAX {
         let reader = queue.threads;
         let own = Arc::clone(shared);
         let builder = thread::Builder::new().name(format!("larder-flash-{reader}")).stack_size(STACK_BYTES);
@@ -167,57 +168,49 @@ fn enqueue(shared: &Arc<Shared>, request: &Arc<Request>) {
         *request.outcome.lock() = Some(Err(ReadError::Io));
         return;
     }
-    queue.requests.push_back(Arc::downgrade(request));
+    queue.arrivals += 1;
+    let place = (queue.round + 1 + earlier_reads, queue.arrivals);
+    queue.jobs.insert(place, Job { request: Arc::downgrade(request), waker: waker.clone() });
     drop(queue);
     shared.pool.changed.notify_one();
 }
 
 fn serve(shared: &Shared, reader: usize) {
-    while let Some(queued) = shared.pool.next() {
-        let Some(request) = queued.upgrade() else { continue };
-        let has_timed_out = request.outcome.lock().is_some();
-        if !has_timed_out {
-            let outcome = read_from_disk(shared, reader, &request);
+    while let Some(Job { request, waker }) = shared.pool.next() {
+        if let Some(request) = request.upgrade().filter(|request| request.outcome.lock().is_none()) {
+            let outcome = read_from_disk(shared, reader, request.location);
             request.outcome.lock().get_or_insert(outcome);
+            request.finished.notify_one();
         }
-        request.finished.notify_one();
-        request.waker.wake_by_ref();
+        waker.wake();
     }
 }
 
-fn read_from_disk(shared: &Shared, reader: usize, request: &Request) -> Outcome {
-    let location = request.location;
-    shared.state.lock().check(location)?;
-    let length = location.length as usize - request.tail.len();
+fn read_from_disk(shared: &Shared, reader: usize, location: Location) -> Outcome {
+    if shared.bypasses_buffers {
+        shared.write_up_to(location.end());
+    }
+    let tail = shared.state.lock().ring.buffered_tail(location);
+    let length = location.length as usize - tail.len();
     let started_ns = shared.disk.clock.mono_ns();
-    let read = shared.disk.read(reader, shared.offset(location.position), length, &request.tail);
+    let read = shared.disk.read(reader, shared.offset(location.position), length, &tail);
     let duration_ns = shared.disk.clock.mono_ns().saturating_sub(started_ns);
     let verified = read.map(|record| verify(shared, location, record));
 
     let mut state = shared.state.lock();
     state.stats.count_read(duration_ns);
     let (error, reason) = match verified {
-        Ok(Ok(record)) => {
-            state.errors_in_a_row = 0;
-            return Ok(record);
-        }
+        Ok(Ok(record)) => return Ok(record),
         Ok(Err(error)) => (error, "a value is damaged".to_owned()),
         Err(error) => (ReadError::Io, format!("read: {error}")),
     };
     // A write may have replaced the record during the read, which is no fault.
-    state.check(location)?;
+    state.ring.check(location)?;
     state.stats.read_errors += 1;
-    *state.recent.slot(location.hash) = None;
-    shared.note_error(state, reason);
+    shared.note_error(&mut state, reason);
     Err(error)
 }
 
-/// Checks the hash, and remembers a good record as recently read.
 fn verify(shared: &Shared, location: Location, record: Vec<u8>) -> Outcome {
-    if xxh3_64(&record) != location.hash {
-        return Err(ReadError::Damaged);
-    }
-    let recent = Recent { location, seeded_hash: shared.seeded_hash(&record) };
-    *shared.state.lock().recent.slot(location.hash) = Some(recent);
-    Ok(record)
+    if shared.hash(&record) == location.hash { Ok(record.into()) } else { Err(ReadError::Damaged) }
 }

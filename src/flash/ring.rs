@@ -8,7 +8,6 @@
 //! The *floor* is the position below which the keys of all records are evicted, because the ring overwrites them next.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 
 use crate::checkpoint::Rebase;
@@ -16,19 +15,17 @@ use crate::disk::{BLOCK_BYTES, DiskBlocks};
 use crate::read::ReadError;
 
 /// The length of the longest record.
-pub const RECORD_BYTES_MAX: usize = 1 << 20;
+pub(crate) const RECORD_BYTES_MAX: usize = 1 << 20;
 /// The floor rises in so many steps during a lap.
 const FLOOR_STEPS: u64 = 64;
-/// An early step of the floor forgets this part of the living positions.
-const EARLY_STEP_DIVISOR: u64 = 32;
+/// A record in use is written again if the head is less than this part of the ring away from it.
+const REWRITE_DIVISOR: u64 = 4;
 /// The memory is split into about so many buffers, within the next two bounds.
 const BUFFERS_WANTED: usize = 16;
 const BUFFER_BYTES_MIN: usize = 32 << 10;
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// All buffers together hold at most this part of the ring.
 const BUFFERED_DIVISOR: u64 = 4;
-/// With more separate failed writes, the last range grows, and covers good records, too.
-const LOST_RANGES_MAX: usize = 256;
 
 /// The place and the identity of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -37,7 +34,7 @@ pub struct Location {
     pub position: u64,
     /// The length in bytes.
     pub length: u32,
-    /// The XXH3 hash of the record, without a seed.
+    /// The XXH3 hash of the record, with a seed that the file does not have.
     pub hash: u64,
 }
 
@@ -85,8 +82,8 @@ pub(crate) struct Ring {
     pub(crate) floor: u64,
     /// Writes have begun to replace the positions below this one.
     overwritten: u64,
-    /// The positions of failed writes, oldest first.
-    lost: VecDeque<Range<u64>>,
+    /// The bytes that may be written again. Only new records raise it, so reads alone do not move the ring.
+    rewritable_bytes: u64,
     buffer_bytes: usize,
     buffer_count: usize,
     free: Vec<Arc<DiskBlocks>>,
@@ -108,7 +105,7 @@ impl Ring {
             head: 0,
             floor: 0,
             overwritten: 0,
-            lost: VecDeque::new(),
+            rewritable_bytes: 0,
             buffer_bytes,
             buffer_count,
             free: (0..buffer_count).map(|_| Arc::new(DiskBlocks::new(buffer_bytes))).collect(),
@@ -135,32 +132,32 @@ impl Ring {
         self.floor = self.floor.max(((self.head / step + 2) * step).saturating_sub(self.size_bytes));
     }
 
-    pub(crate) fn raise_floor(&mut self) {
-        let step = ((self.head - self.floor) / EARLY_STEP_DIVISOR).max(1);
-        self.floor = self.head.min(self.floor + step);
+    /// Whether a record that is in use should be written again.
+    pub(crate) fn needs_rewrite(&self, location: Location) -> bool {
+        location.position + self.size_bytes < self.head + self.size_bytes / REWRITE_DIVISOR
+            && u64::from(location.length) <= self.rewritable_bytes
     }
 
-    /// Whether the record lies in the younger half between floor and head.
-    pub(crate) fn is_young(&self, location: Location) -> bool {
-        location.position >= self.floor.midpoint(self.head)
-    }
-
-    /// Whether records of so many bytes fit, or else the buffers are as empty as they get.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        // The end of a lap can leave most of one buffer unused.
-        self.free.len() >= (bytes.div_ceil(self.buffer_bytes) + 1).min(self.buffer_count - 1)
+    /// The longest record that fits when no buffer waits for the disk.
+    pub(crate) fn record_bytes_max(&self) -> usize {
+        RECORD_BYTES_MAX.min((self.buffer_count - 1) * self.buffer_bytes)
     }
 
     /// Copies a record into the buffers, and returns its position. `None`: it does not fit.
-    pub(crate) fn push(&mut self, record: &[u8]) -> Option<u64> {
+    pub(crate) fn push(&mut self, record: &[u8], is_rewrite: bool) -> Option<u64> {
         let wraps = record.len() as u64 > self.size_bytes - self.head % self.size_bytes;
         let open_bytes = match &self.open {
             Some(open) if !wraps => self.buffer_bytes - open.filled,
             _ => 0,
         };
-        if record.len() > RECORD_BYTES_MAX.min(open_bytes + self.free.len() * self.buffer_bytes) {
+        if record.len() > open_bytes + self.free.len() * self.buffer_bytes {
             return None;
         }
+        self.rewritable_bytes = if is_rewrite {
+            self.rewritable_bytes - record.len() as u64
+        } else {
+            (self.rewritable_bytes + record.len() as u64).min(self.size_bytes / FLOOR_STEPS)
+        };
         if wraps {
             self.seal();
             self.head = self.head.next_multiple_of(self.size_bytes);
@@ -185,11 +182,12 @@ impl Ring {
         Some(position)
     }
 
-    /// Queues the open buffer for the disk. If it is not full, a later record must start a new lap.
+    /// Queues the open buffer for the disk. The next record begins a new block.
     pub(crate) fn seal(&mut self) {
         if let Some(mut open) = self.open.take() {
             let padding = open.padded().len() - open.filled;
             open.unfilled()[..padding].fill(0);
+            self.head += padding as u64;
             self.sealed.push_back(open);
         }
     }
@@ -202,19 +200,11 @@ impl Ring {
     pub(crate) fn begin_write(&mut self) -> Option<Buffer> {
         let buffer = self.sealed.front()?.clone();
         self.overwritten = (buffer.start + buffer.padded().len() as u64).saturating_sub(self.size_bytes);
-        self.lost.retain(|range| range.end > self.overwritten);
         Some(buffer)
     }
 
     /// Frees the buffer of [`Self::begin_write`].
-    pub(crate) fn end_write(&mut self, buffer: Buffer, is_written: bool) {
-        if !is_written {
-            let is_full = self.lost.len() == LOST_RANGES_MAX;
-            match self.lost.back_mut() {
-                Some(last) if is_full || last.end == buffer.start => last.end = buffer.end(),
-                _ => self.lost.push_back(buffer.start..buffer.end()),
-            }
-        }
+    pub(crate) fn end_write(&mut self, buffer: Buffer) {
         self.sealed.pop_front();
         self.free.push(buffer.blocks);
     }
@@ -224,11 +214,12 @@ impl Ring {
         if !location.is_possible(self.size_bytes, self.head) {
             return Err(ReadError::Damaged);
         }
-        if location.position < self.overwritten {
-            return Err(ReadError::Dropped);
-        }
-        let next_lost = self.lost.get(self.lost.partition_point(|range| range.end <= location.position));
-        if next_lost.is_some_and(|range| range.start < location.end()) { Err(ReadError::Io) } else { Ok(()) }
+        if location.position < self.overwritten { Err(ReadError::Dropped) } else { Ok(()) }
+    }
+
+    /// The position below which all bytes are on the disk.
+    pub(crate) fn written(&self) -> u64 {
+        self.sealed.front().or(self.open.as_ref()).map_or(self.head, |buffer| buffer.start)
     }
 
     /// The part of a record that is still in buffers. Buffers are written in order, so it is the record's end.

@@ -16,7 +16,7 @@ pub struct FlashStats {
     pub spilled_bytes: u64,
     /// Records that were in the ring already.
     pub reused_values: u64,
-    /// Records that were not admitted.
+    /// Records that were refused because of the budget, or of a disk that fails.
     pub refused_values: u64,
     /// The bytes that were written to the ring.
     pub written_bytes: u64,
@@ -41,6 +41,11 @@ pub struct FlashStats {
 }
 
 impl FlashStats {
+    /// Whether the disk has errors, or is stalled.
+    pub fn is_failing(&self) -> bool {
+        matches!(self.trouble, Some(Trouble::Slow | Trouble::Failing(_)))
+    }
+
     pub(crate) fn count_read(&mut self, duration_ns: u64) {
         self.reads += 1;
         self.read_ns += duration_ns;
@@ -57,7 +62,7 @@ pub enum Trouble {
     /// There were errors in the last minute. The text is that of the last one.
     #[error("the flash disk has errors ({0}); check the disk")]
     Failing(String),
-    /// The tier has turned off for good. The text is that of the last error.
-    #[error("the flash tier is off after repeated errors ({0}); check the disk, and restart the server")]
-    Off(String),
+    /// The budget is spent, or nearly so.
+    #[error("flash-daily-writes is spent")]
+    Spent,
 }

@@ -9,11 +9,12 @@ use std::task::{Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
+use crate::ring::RECORD_BYTES_MAX;
 use larder_base::clock::Clock;
 use tempfile::TempDir;
 
 use crate::file::HEADER_BYTES;
-use crate::{Fault, Flash, Location, Options, RECORD_BYTES_MAX, ReadError, SIZE_MIN_BYTES, Trouble, Worth};
+use crate::{Fault, Flash, Location, Options, ReadError, Refusal, SIZE_MIN_BYTES, Trouble};
 
 const RING_BYTES: u64 = SIZE_MIN_BYTES - HEADER_BYTES;
 /// A length that is a multiple of no block and no buffer.
@@ -43,6 +44,7 @@ impl Setup {
             daily_bytes: 0,
             memory_bytes: 64 << 20,
             clock: self.clock.clone(),
+            bypasses_buffers: false,
         }
     }
 
@@ -73,6 +75,20 @@ impl Setup {
     }
 }
 
+impl Flash {
+    fn read(&self, location: Location) -> Result<Vec<u8>, ReadError> {
+        self.start_read(location, 0, Waker::noop()).wait().map(Vec::from)
+    }
+
+    fn is_readable(&self, location: Location) -> bool {
+        self.shared.state.lock().ring.check(location).is_ok()
+    }
+
+    fn head(&self) -> u64 {
+        self.shared.state.lock().ring.head
+    }
+}
+
 #[derive(Default)]
 struct Wakes(AtomicUsize);
 
@@ -99,8 +115,12 @@ fn record(number: usize) -> Vec<u8> {
 }
 
 fn append(flash: &Flash, bytes: &[u8]) -> Location {
-    flash.wait_for_buffers(bytes.len());
-    flash.append(bytes, Worth::Unread).expect("room")
+    loop {
+        match flash.append(bytes, None) {
+            Err(Refusal::Behind) => flash.wait_for_buffer(),
+            result => return result.expect("room"),
+        }
+    }
 }
 
 fn drain(flash: &Flash) {
@@ -120,7 +140,7 @@ fn records_are_read_from_buffers_from_the_disk_and_from_both() {
     let flash = setup.started();
     let wakes = Arc::new(Wakes::default());
     let first = append(&flash, &record(0));
-    assert!(flash.start_read(first, Waker::from(Arc::clone(&wakes))).is_done());
+    assert!(flash.start_read(first, 0, &Waker::from(Arc::clone(&wakes))).is_done());
     assert_eq!(flash.stats().written_bytes, 0);
     assert_eq!(flash.stats().buffer_reads, 1);
 
@@ -128,15 +148,15 @@ fn records_are_read_from_buffers_from_the_disk_and_from_both() {
     let longest = append(&flash, &vec![7; RECORD_BYTES_MAX]);
     drain(&flash);
     assert!(flash.stats().written_bytes < longest.end(), "the end is still in a buffer");
-    let pending = flash.start_read(first, Waker::from(Arc::clone(&wakes)));
+    let pending = flash.start_read(first, 0, &Waker::from(Arc::clone(&wakes)));
     poll(|| wakes.0.load(Ordering::SeqCst) == 1);
     assert!(pending.is_done());
-    assert_eq!(pending.wait(), Ok(record(0)));
+    assert_eq!(pending.wait(), Ok(record(0).into()));
     assert_eq!(flash.read(empty), Ok(Vec::new()));
     assert_eq!(flash.read(longest), Ok(vec![7; RECORD_BYTES_MAX]));
-    assert_eq!(flash.stats().reads, 2);
-    assert_eq!(flash.stats().read_latency[0], 2);
-    assert_eq!(flash.append(&vec![7; RECORD_BYTES_MAX + 1], Worth::Read), None);
+    assert_eq!(flash.stats().reads, 3);
+    assert_eq!(flash.stats().read_latency[0], 3);
+    assert_eq!(flash.append(&vec![7; RECORD_BYTES_MAX + 1], None), Err(Refusal::Unable));
     assert_eq!(flash.read(Location { position: u64::MAX, ..first }), Err(ReadError::Damaged));
 }
 
@@ -144,12 +164,12 @@ fn records_are_read_from_buffers_from_the_disk_and_from_both() {
 fn records_are_taken_only_between_start_and_close() {
     let setup = Setup::new();
     let flash = setup.open(SIZE_MIN_BYTES);
-    assert_eq!(flash.append(b"early", Worth::Read), None);
+    assert_eq!(flash.append(b"early", None), Err(Refusal::Unable));
     flash.start(None);
     let location = append(&flash, b"kept");
     let checkpoint = flash.close().expect("a checkpoint");
     assert_eq!(flash.read(location), Ok(b"kept".to_vec()));
-    assert_eq!(flash.append(b"kept", Worth::Read), None);
+    assert_eq!(flash.append(b"kept", None), Err(Refusal::Unable));
     assert_eq!(flash.close().expect("a checkpoint"), checkpoint);
     assert_eq!(flash.stats().refused_values, 2);
 }
@@ -161,8 +181,7 @@ fn a_small_memory_refuses_long_records() {
         Flash::open(Options { memory_bytes: 4 << 20, ..setup.options(SIZE_MIN_BYTES) }).expect("a tier");
     flash.start(None);
     assert!((200 << 10..=256 << 10).contains(&flash.memory_bytes()));
-    flash.wait_for_buffers(usize::MAX);
-    assert_eq!(flash.append(&vec![0; 256 << 10], Worth::Read), None);
+    assert_eq!(flash.append(&vec![0; 256 << 10], None), Err(Refusal::Unable));
     assert_eq!(flash.read(fill(&flash, 20)[0]), Ok(record(0)));
 }
 
@@ -173,21 +192,17 @@ fn the_floor_runs_ahead_of_the_overwriting() {
     let locations = fill(&flash, WRAPPING);
     let lead = flash.floor() + RING_BYTES - flash.head();
     assert!((RING_BYTES / 64..=RING_BYTES / 32).contains(&lead), "{lead}");
-    let pending: Vec<_> = locations.iter().map(|at| flash.start_read(*at, Waker::noop().clone())).collect();
+    let pending: Vec<_> = locations.iter().map(|at| flash.start_read(*at, 0, Waker::noop())).collect();
     for (number, read) in pending.into_iter().enumerate() {
         let location = read.location();
         assert!(flash.is_readable(location) || location.position + RING_BYTES < flash.head());
         let expected = if flash.is_readable(location) { Ok(record(number)) } else { Err(ReadError::Dropped) };
-        assert_eq!(read.wait(), expected);
+        assert_eq!(read.wait().map(Vec::from), expected);
     }
     assert!(!flash.is_readable(locations[0]));
     let stats = flash.stats();
     assert!(stats.written_bytes <= stats.spilled_bytes + HEADER_BYTES);
     assert_eq!(stats.trouble, None);
-
-    let floor = flash.floor();
-    flash.raise_floor();
-    assert_eq!(flash.floor(), floor + (flash.head() - floor) / 32);
 }
 
 #[test]
@@ -196,7 +211,7 @@ fn a_read_that_races_with_the_overwriting_is_no_fault() {
     let flash = setup.started();
     let oldest = fill(&flash, WRAPPING).into_iter().find(|at| flash.is_readable(*at)).expect("a record");
     flash.set_fault(Fault::Stall);
-    let pending = flash.start_read(oldest, Waker::noop().clone());
+    let pending = flash.start_read(oldest, 0, Waker::noop());
     poll(|| {
         setup.clock.advance_ms(2_000);
         flash.stats().trouble == Some(Trouble::Slow)
@@ -212,37 +227,34 @@ fn a_read_that_races_with_the_overwriting_is_no_fault() {
 }
 
 #[test]
-fn a_young_record_that_was_read_is_reused() {
+fn a_record_is_written_again_only_if_new_ones_drive_the_ring_towards_it() {
     let setup = Setup::new();
     let flash = setup.started();
-    let locations = fill(&flash, 20);
-    for number in [2, 15] {
-        assert_eq!(flash.read(locations[number]), Ok(record(number)));
-    }
-    assert_eq!(append(&flash, &record(15)), locations[15]);
-    assert_ne!(append(&flash, &record(2)), locations[2]);
-    assert_ne!(append(&flash, &record(16)), locations[16]);
-    setup.flip_bit(locations[15]);
-    assert_eq!(flash.read(locations[15]), Err(ReadError::Damaged));
-    assert_ne!(append(&flash, &record(15)), locations[15]);
-    assert_eq!(flash.stats().reused_values, 1);
+    let locations = fill(&flash, 150);
+    let is_reused =
+        |number: &usize| flash.append(&record(*number), Some(locations[*number])) == Ok(locations[*number]);
+    assert!((50..150).all(|number| is_reused(&number)));
+    flash.set_daily_bytes(1);
+    assert!(is_reused(&0));
+    flash.set_daily_bytes(0);
+    assert!(!is_reused(&0));
+    assert!((1..150).filter(is_reused).count() > 145);
+    assert_ne!(flash.append(&record(0), Some(locations[99])), Ok(locations[99]));
 }
 
 #[test]
-fn a_short_budget_admits_only_values_that_were_read() {
+fn a_spent_budget_is_trouble_until_it_has_filled_again() {
     let setup = Setup::new();
     let flash = setup.started();
-    flash.set_daily_bytes(1_000);
-    assert!(flash.append(&[0; 800], Worth::Unread).is_some());
-    assert!(flash.append(&[0; 100], Worth::Unread).is_none());
-    assert!(flash.append(&[0; 200], Worth::Read).is_some());
-    assert!(flash.append(&[0; 1], Worth::Read).is_none());
+    flash.set_daily_bytes(100 * LENGTH as u64);
+    fill(&flash, 100);
+    assert_eq!(flash.append(&[0], None), Err(Refusal::Unable));
+    assert_eq!(flash.stats().trouble, Some(Trouble::Spent));
     setup.clock.advance_ms(12 * 3_600_000);
-    assert_eq!(flash.stats().budget_left_bytes, 500);
+    assert_eq!(flash.stats().budget_left_bytes, 50 * LENGTH as u64);
+    assert_eq!(flash.stats().trouble, None);
     setup.clock.advance_ms(48 * 3_600_000);
-    assert_eq!(flash.stats().budget_left_bytes, 1_000);
-    flash.set_daily_bytes(0);
-    assert!(flash.append(&[0; 2_000], Worth::Unread).is_some());
+    assert_eq!(flash.stats().budget_left_bytes, 100 * LENGTH as u64);
 }
 
 #[test]
@@ -262,41 +274,24 @@ fn damage_is_trouble_for_a_minute() {
 }
 
 #[test]
-fn a_failed_write_loses_only_its_buffer() {
+fn errors_cost_no_record_and_the_tier_recovers() {
     let setup = Setup::new();
     let flash = setup.started();
-    let before = fill(&flash, 5);
-    flash.set_fault(Fault::Full);
-    let lost = fill(&flash, 5);
-    assert_eq!(flash.read(before[0]), Ok(record(0)));
-    flash.set_fault(Fault::None);
-    let after = fill(&flash, 5);
-    assert!(!flash.is_readable(lost[0]));
-    assert_eq!(flash.read(lost[0]), Err(ReadError::Io));
-    assert_eq!(flash.read(after[0]), Ok(record(0)));
-    assert!(flash.stats().write_errors > 0);
-    assert_eq!(flash.stats().read_errors, 0);
-}
-
-#[test]
-fn errors_in_a_row_turn_the_tier_off() {
-    let setup = Setup::new();
-    let flash = setup.started();
-    let location = fill(&flash, 5)[0];
-    for errors in [15, 16] {
-        assert_eq!(flash.read(location), Ok(record(0)));
-        flash.set_fault(Fault::Errors);
-        for _ in 0..errors {
-            assert_eq!(flash.read(location), Err(ReadError::Io));
-        }
-        flash.set_fault(Fault::None);
+    let mut locations = fill(&flash, 5);
+    flash.set_fault(Fault::Errors);
+    for _ in 0..100 {
+        assert_eq!(flash.read(locations[0]), Err(ReadError::Io));
     }
-    assert_eq!(flash.read(location), Err(ReadError::Off));
-    assert_eq!(flash.append(b"late", Worth::Read), None);
-    flash.raise_floor();
-    assert_eq!(flash.floor(), u64::MAX);
-    assert!(matches!(flash.stats().trouble, Some(Trouble::Off(_))));
-    assert!(flash.close().is_err());
+    poll(|| {
+        flash.append(&record(locations.len()), None).map(|at| locations.push(at)) == Err(Refusal::Unable)
+    });
+    assert_eq!(flash.read(locations[9]), Ok(record(9)));
+    flash.set_fault(Fault::None);
+    drain(&flash);
+    locations.push(append(&flash, &record(locations.len())));
+    for (number, location) in locations.into_iter().enumerate() {
+        assert_eq!(flash.read(location), Ok(record(number)));
+    }
 }
 
 #[test]
@@ -305,9 +300,9 @@ fn a_stalled_disk_blocks_no_caller_and_recovers() {
     let flash = setup.started();
     let location = fill(&flash, 5)[0];
     flash.set_fault(Fault::Stall);
-    let pending = flash.start_read(location, Waker::noop().clone());
+    let pending = flash.start_read(location, 0, Waker::noop());
     let buffered = append(&flash, &record(5));
-    while flash.append(&record(6), Worth::Read).is_some() {}
+    while flash.append(&record(6), None).is_ok() {}
     setup.clock.advance_ms(1_999);
     assert!(!pending.is_done());
     poll(|| {
@@ -317,7 +312,7 @@ fn a_stalled_disk_blocks_no_caller_and_recovers() {
     assert_eq!(flash.stats().trouble, Some(Trouble::Slow));
     assert_eq!(flash.read(location), Err(ReadError::TimedOut));
     assert_eq!(flash.read(buffered), Ok(record(5)));
-    flash.wait_for_buffers(usize::MAX);
+    flash.wait_for_buffer();
     assert!(flash.close().is_err());
 
     flash.set_fault(Fault::None);
@@ -333,10 +328,11 @@ fn dropping_a_stalled_tier_ends_its_threads() {
     let location = fill(&flash, 5)[0];
     flash.set_fault(Fault::Stall);
     append(&flash, &vec![0; 200_000]);
-    let pending = flash.start_read(location, Waker::noop().clone());
+    let pending = flash.start_read(location, 0, Waker::noop());
     let shared = Arc::downgrade(&flash.shared);
     drop(flash);
-    assert_eq!(pending.wait(), Err(ReadError::Off));
+    assert_eq!(pending.wait(), Err(ReadError::Io));
+    drop(pending);
     poll(|| shared.strong_count() == 0);
 }
 

@@ -12,26 +12,23 @@ use std::{fmt, io, thread};
 use larder_base::clock::Clock;
 use larder_base::lock::{Condvar, Mutex, MutexGuard};
 use larder_base::rng::Rng;
-use tracing::{error, warn};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use tracing::warn;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::budget::{Budget, Worth};
+use crate::budget::Budget;
 use crate::checkpoint::{Checkpoint, Rebase};
-use crate::disk::{BLOCK_BYTES, Disk, Fault};
+use crate::disk::{Disk, Fault};
 use crate::file::{HEADER_BYTES, OpenError, Problem, header, new_run_id, prepare};
-use crate::read::{PendingRead, Pool, ReadError};
-use crate::recent::RecentReads;
+use crate::read::{PendingRead, Pool};
 use crate::ring::{Buffer, Location, Ring};
 use crate::stats::{FlashStats, Trouble};
 
-/// The buffers and the table take this part of maxmemory, within the next two bounds.
+/// The buffers take this part of maxmemory, within the next two bounds.
 const MEMORY_DIVISOR: u64 = 32;
 const MEMORY_BYTES_MIN: u64 = 256 << 10;
 const MEMORY_BYTES_MAX: u64 = 32 << 20;
-/// The table of recent reads takes this part of that memory.
-const TABLE_DIVISOR: usize = 8;
-/// So many errors without a success between them turn the tier off.
-const ERRORS_IN_A_ROW_MAX: u32 = 16;
+/// A write that has failed is repeated after this time.
+const RETRY_WAIT: Duration = Duration::from_millis(250);
 /// An error is reported as trouble for this long.
 const FAILING_NS: u64 = 60_000_000_000;
 /// The longest wait for the last writes and their sync.
@@ -51,10 +48,21 @@ pub struct Options {
     pub size_bytes: u64,
     /// The bytes that may be written in a day; 0 for no limit.
     pub daily_bytes: u64,
-    /// The server's maxmemory. The buffers and the table of recent reads scale with it.
+    /// The server's maxmemory. The buffers scale with it.
     pub memory_bytes: u64,
     /// The time for the budget, for stalls and for latencies.
     pub clock: Clock,
+    /// For tests: a read of a record in the buffers waits for its write, and then reads the disk.
+    pub bypasses_buffers: bool,
+}
+
+/// The reason why a record was not added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The buffers are full, and the disk is writing them.
+    Behind,
+    /// Waiting would not help: the record is too long, the budget is spent, the disk fails, or the tier is not running.
+    Unable,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,6 +70,7 @@ enum Phase {
     Opened,
     Started,
     Closed,
+    Dropped,
 }
 
 struct LastError {
@@ -71,27 +80,18 @@ struct LastError {
 
 pub(crate) struct State {
     phase: Phase,
-    is_off: bool,
     pub(crate) ring: Ring,
-    pub(crate) recent: RecentReads,
     budget: Budget,
     pub(crate) stats: FlashStats,
-    pub(crate) errors_in_a_row: u32,
+    /// The buffers have refused a record since the last write.
+    lacks_buffers: bool,
+    /// Those who wait for the end of that. A stalled disk gets no more.
+    wakers: Vec<Waker>,
+    has_write_failed: bool,
     last_error: Option<LastError>,
     has_writer: bool,
     /// The thread that writes leaves it here, once the file is synced.
     checkpoint: Option<Checkpoint>,
-}
-
-impl State {
-    /// Fails if the record is known to be unreadable.
-    pub(crate) fn check(&self, location: Location) -> Result<(), ReadError> {
-        if self.is_off { Err(ReadError::Off) } else { self.ring.check(location) }
-    }
-
-    fn takes_records(&self) -> bool {
-        self.phase == Phase::Started && !self.is_off
-    }
 }
 
 pub(crate) struct Shared {
@@ -102,13 +102,14 @@ pub(crate) struct Shared {
     work: Condvar,
     /// Signals that a buffer is free, or that the thread that writes has ended.
     progress: Condvar,
-    /// Copies of the ring's positions, for callers without the lock.
-    head: AtomicU64,
+    /// A copy of the ring's floor, for callers without the lock.
     floor: AtomicU64,
     ring_bytes: u64,
     /// The id that the header had when the file was opened.
     earlier_run_id: u64,
-    hash_seed: u64,
+    /// It changes only at the start.
+    hash_seed: AtomicU64,
+    pub(crate) bypasses_buffers: bool,
 }
 
 impl Shared {
@@ -117,37 +118,33 @@ impl Shared {
         HEADER_BYTES + position % self.ring_bytes
     }
 
-    pub(crate) fn seeded_hash(&self, record: &[u8]) -> u64 {
-        xxh3_64_with_seed(record, self.hash_seed)
+    pub(crate) fn hash(&self, record: &[u8]) -> u64 {
+        xxh3_64_with_seed(record, self.hash_seed.load(Ordering::Relaxed))
     }
 
-    /// Counts a fault of the disk towards turning off. It releases the lock, because the log may block.
-    pub(crate) fn note_error(&self, mut state: MutexGuard<'_, State>, reason: String) {
-        if state.is_off {
-            return;
+    pub(crate) fn note_error(&self, state: &mut State, reason: String) {
+        state.last_error = Some(LastError { reason, at_ns: self.disk.clock.mono_ns() });
+    }
+
+    /// Whether full buffers will become free.
+    fn is_writing(&self, state: &State) -> bool {
+        state.phase == Phase::Started && !state.has_write_failed && !self.disk.is_stalled()
+    }
+
+    fn is_behind(&self, state: &State) -> bool {
+        state.lacks_buffers && self.is_writing(state)
+    }
+
+    /// Waits until the bytes below a position are on the disk, unless that fails.
+    pub(crate) fn write_up_to(&self, position: u64) {
+        let mut state = self.state.lock();
+        while state.ring.written() < position && self.is_writing(&state) {
+            if !state.ring.has_sealed() {
+                state.ring.seal();
+                self.work.notify_one();
+            }
+            self.progress.wait_for(&mut state, STALL_POLL);
         }
-        state.last_error = Some(LastError { reason: reason.clone(), at_ns: self.disk.clock.mono_ns() });
-        state.errors_in_a_row += 1;
-        if state.errors_in_a_row == ERRORS_IN_A_ROW_MAX {
-            self.turn_off(&mut state);
-            drop(state);
-            error!("{}", Trouble::Off(reason));
-        }
-    }
-
-    fn lacks_buffers(&self, state: &State, bytes: usize) -> bool {
-        state.takes_records() && !state.ring.has_room(bytes) && !self.disk.is_stalled()
-    }
-
-    fn turn_off(&self, state: &mut State) {
-        state.is_off = true;
-        self.publish(state);
-        self.work.notify_one();
-    }
-
-    fn publish(&self, state: &State) {
-        self.head.store(state.ring.head, Ordering::Release);
-        self.floor.store(if state.is_off { u64::MAX } else { state.ring.floor }, Ordering::Release);
     }
 }
 
@@ -156,6 +153,7 @@ pub struct Flash {
     pub(crate) shared: Arc<Shared>,
     kept_bytes: u64,
     memory_bytes: u64,
+    record_bytes_max: usize,
 }
 
 impl Flash {
@@ -175,21 +173,21 @@ impl Flash {
         }
         let share =
             (options.memory_bytes / MEMORY_DIVISOR).clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX) as usize;
-        let recent = RecentReads::new(share / TABLE_DIVISOR);
-        let ring = Ring::new(prepared.ring_bytes, share - recent.memory_bytes());
-        let memory_bytes = (recent.memory_bytes() + ring.memory_bytes()) as u64;
+        let ring = Ring::new(prepared.ring_bytes, share);
+        let memory_bytes = ring.memory_bytes() as u64;
+        let record_bytes_max = ring.record_bytes_max();
         let state = State {
             phase: Phase::Opened,
-            is_off: false,
             ring,
-            recent,
             budget: Budget::default(),
             stats: FlashStats {
                 size_bytes: options.size_bytes,
                 is_direct: disk.is_direct,
                 ..FlashStats::default()
             },
-            errors_in_a_row: 0,
+            lacks_buffers: false,
+            wakers: Vec::new(),
+            has_write_failed: false,
             last_error: None,
             has_writer: true,
             checkpoint: None,
@@ -200,18 +198,23 @@ impl Flash {
             state: Mutex::new(state),
             work: Condvar::new(),
             progress: Condvar::new(),
-            head: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             ring_bytes: prepared.ring_bytes,
             earlier_run_id: prepared.run_id,
-            hash_seed: Rng::from_entropy().next_u64(),
+            hash_seed: AtomicU64::new(Rng::from_entropy().next_u64()),
+            bypasses_buffers: options.bypasses_buffers,
         });
         let writer = Writer { shared: Arc::clone(&shared), run_id: None };
         let builder = thread::Builder::new().name("larder-flash-w".to_owned()).stack_size(STACK_BYTES);
         builder.spawn(move || writer.run()).map_err(|error| fail(Problem::Io(error)))?;
-        let flash = Self { shared, kept_bytes: prepared.kept_bytes, memory_bytes };
+        let flash = Self { shared, kept_bytes: prepared.kept_bytes, memory_bytes, record_bytes_max };
         flash.set_daily_bytes(options.daily_bytes);
         Ok(flash)
+    }
+
+    /// Whether the file is as it was when [`Self::close`] returned this text to an earlier run.
+    pub fn matches(&self, checkpoint: &str) -> bool {
+        Checkpoint::parse(checkpoint).is_some_and(|old| old.run_id == self.shared.earlier_run_id)
     }
 
     /// Begins to take records; only the first call counts. `earlier` is the text of [`Self::close`] from a snapshot.
@@ -223,107 +226,105 @@ impl Flash {
             return None;
         }
         state.phase = Phase::Started;
-        let old = Checkpoint::parse(earlier?).filter(|old| old.run_id == shared.earlier_run_id)?;
+        let old = Checkpoint::parse(earlier.filter(|text| self.matches(text))?)?;
         let rebase = Rebase { old, ring_bytes: shared.ring_bytes, kept_bytes: self.kept_bytes };
         state.ring.resume(&rebase);
-        shared.publish(&state);
+        shared.floor.store(state.ring.floor, Ordering::Release);
+        shared.hash_seed.store(old.hash_seed, Ordering::Relaxed);
         Some(rebase)
     }
 
-    /// Adds a record, without an allocation or a wait for the disk. An equal record that was read recently and is still
-    /// young is reused, so the result may lie below earlier ones.
-    /// `None`: the record is too long for the free buffers or the budget, or the tier is not started, closed or off.
-    pub fn append(&self, record: &[u8], worth: Worth) -> Option<Location> {
-        let shared = &self.shared;
-        let hash = xxh3_64(record);
-        let seeded_hash = shared.seeded_hash(record);
-        let bytes = record.len() as u64;
-        let now_ns = shared.disk.clock.mono_ns();
-
-        let mut state = shared.state.lock();
-        if let Some(recent) = *state.recent.slot(hash)
-            && recent.seeded_hash == seeded_hash
-            && recent.location.hash == hash
-            && u64::from(recent.location.length) == bytes
-            && state.takes_records()
-            && state.ring.is_young(recent.location)
-            && state.check(recent.location).is_ok()
-        {
-            state.stats.reused_values += 1;
-            return Some(recent.location);
+    /// Adds a record, without an allocation or a wait for the disk. If it was read from an `earlier` location, that is the
+    /// result, unless the ring is about to overwrite it.
+    ///
+    /// # Errors
+    /// The record is not in the ring, and cannot be added now.
+    pub fn append(&self, record: &[u8], earlier: Option<Location>) -> Result<Location, Refusal> {
+        let hash = self.shared.hash(record);
+        let mut state = self.shared.state.lock();
+        let earlier = earlier.filter(|old| old.hash == hash && old.position >= state.ring.floor);
+        if earlier.is_none_or(|old| state.ring.needs_rewrite(old)) {
+            match self.push(&mut state, record, earlier.is_some()) {
+                Ok(position) => return Ok(Location { position, length: record.len() as u32, hash }),
+                Err(Refusal::Behind) if earlier.is_none() => return Err(Refusal::Behind),
+                Err(_) => {}
+            }
         }
-        state.budget.refill(now_ns);
-        let is_admitted = state.takes_records() && state.budget.admits(bytes, worth);
-        let pushed = if is_admitted { state.ring.push(record) } else { None };
-        let Some(position) = pushed else {
-            state.stats.refused_values += 1;
-            return None;
+        state.stats.reused_values += u64::from(earlier.is_some());
+        state.stats.refused_values += u64::from(earlier.is_none());
+        earlier.ok_or(Refusal::Unable)
+    }
+
+    fn push(&self, state: &mut State, record: &[u8], is_rewrite: bool) -> Result<u64, Refusal> {
+        let shared = &self.shared;
+        let bytes = record.len() as u64;
+        state.budget.refill(shared.disk.clock.mono_ns());
+        if state.phase != Phase::Started
+            || record.len() > self.record_bytes_max
+            || !state.budget.admits(bytes)
+        {
+            return Err(Refusal::Unable);
+        }
+        let Some(position) = state.ring.push(record, is_rewrite) else {
+            state.lacks_buffers = true;
+            return Err(if shared.is_writing(state) { Refusal::Behind } else { Refusal::Unable });
         };
         state.budget.spend(bytes);
         state.stats.spilled_values += 1;
         state.stats.spilled_bytes += bytes;
-        shared.publish(&state);
-        if state.ring.has_sealed() {
+        shared.floor.store(state.ring.floor, Ordering::Release);
+        if state.ring.has_sealed() && !state.has_write_failed {
             shared.work.notify_one();
         }
-        Some(Location { position, length: bytes as u32, hash })
+        Ok(position)
     }
 
-    /// Whether [`Self::wait_for_buffers`] would wait.
-    pub fn lacks_buffers(&self, bytes: usize) -> bool {
-        self.shared.lacks_buffers(&self.shared.state.lock(), bytes)
+    /// The length of the longest record: 1 MB, or less if the buffers are small.
+    pub fn record_bytes_max(&self) -> usize {
+        self.record_bytes_max
     }
 
-    /// Waits until so many bytes fit into the buffers, or as many as they hold. It returns early if the tier takes no
-    /// records, or if the disk is stalled.
-    pub fn wait_for_buffers(&self, bytes: usize) {
+    /// Whether the disk and the budget will take new records of so many bytes.
+    pub fn will_take(&self, bytes: usize) -> bool {
+        let state = self.shared.state.lock();
+        self.shared.is_writing(&state) && !state.budget.is_spent_after(bytes as u64)
+    }
+
+    /// Whether a record has got [`Refusal::Behind`], and no buffer has become free since. If so, the waker is called when one
+    /// does. A stall calls no waker, so the caller must also ask from time to time.
+    pub fn is_behind(&self, waker: Option<Waker>) -> bool {
         let mut state = self.shared.state.lock();
-        while self.shared.lacks_buffers(&state, bytes) {
+        let is_behind = self.shared.is_behind(&state);
+        state.wakers.extend(waker.filter(|_| is_behind));
+        is_behind
+    }
+
+    /// Waits while the disk [is behind](Self::is_behind), at most for one write.
+    pub fn wait_for_buffer(&self) {
+        let mut state = self.shared.state.lock();
+        let written = state.ring.written();
+        while self.shared.is_behind(&state) && state.ring.written() == written {
             self.shared.progress.wait_for(&mut state, STALL_POLL);
         }
     }
 
-    /// The position of the next record, unless that has to start a new lap.
-    pub fn head(&self) -> u64 {
-        self.shared.head.load(Ordering::Acquire)
-    }
-
     /// Records that begin below this position are to be forgotten. It stays 1/64 to 1/32 of the ring ahead of the writes,
-    /// and such records are readable until these reach them. It is `u64::MAX` once the tier is off.
+    /// and such records are readable until these reach them.
     pub fn floor(&self) -> u64 {
         self.shared.floor.load(Ordering::Acquire)
     }
 
-    /// Raises the floor early: by 1/32 of its distance from the head, at least by 1, and at most to the head.
-    pub fn raise_floor(&self) {
-        let mut state = self.shared.state.lock();
-        state.ring.raise_floor();
-        self.shared.publish(&state);
-    }
-
-    /// Starts to read a record, and never waits for the disk. The waker is called only if the result is not ready at once.
-    pub fn start_read(&self, location: Location, waker: Waker) -> PendingRead {
-        PendingRead::start(&self.shared, location, waker)
-    }
-
-    /// Reads a record, and waits for it.
-    ///
-    /// # Errors
-    /// The record cannot be read.
-    pub fn read(&self, location: Location) -> Result<Vec<u8>, ReadError> {
-        self.start_read(location, Waker::noop().clone()).wait()
-    }
-
-    /// Whether the tier is on, and the record was neither overwritten nor lost in a failed write.
-    pub fn is_readable(&self, location: Location) -> bool {
-        self.shared.state.lock().check(location).is_ok()
+    /// Starts to read a record, and never waits for the disk. A clone of the waker is woken by value, unless the result is ready
+    /// at once. Other callers may pass the read as often as this one has `earlier_reads` under way.
+    pub fn start_read(&self, location: Location, earlier_reads: usize, waker: &Waker) -> PendingRead {
+        PendingRead::start(&self.shared, location, earlier_reads, waker)
     }
 
     /// Stops taking records, writes and syncs the buffers, and returns the checkpoint for [`Self::start`]. Reads go on.
-    /// The checkpoint does not list failed writes, so a snapshot should have only records that are readable afterwards.
+    /// The records of a buffer that cannot be written are damaged from then on.
     ///
     /// # Errors
-    /// The tier is off, the sync has failed, or the disk is stalled. After a stall, another call may succeed.
+    /// The sync has failed, or the disk is stalled. After a stall, another call may succeed.
     pub fn close(&self) -> io::Result<String> {
         let mut state = self.shared.state.lock();
         state.phase = Phase::Closed;
@@ -346,7 +347,7 @@ impl Flash {
         self.shared.state.lock().budget.set_daily_bytes(bytes, self.shared.disk.clock.mono_ns());
     }
 
-    /// The memory of the buffers and of the table of recent reads. It never changes.
+    /// The memory of the buffers. It never changes.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
@@ -366,10 +367,9 @@ impl Flash {
     fn trouble(&self, state: &State) -> Option<Trouble> {
         let now_ns = self.shared.disk.clock.mono_ns();
         match &state.last_error {
-            Some(last) if state.is_off => Some(Trouble::Off(last.reason.clone())),
             _ if self.shared.disk.is_stalled() => Some(Trouble::Slow),
             Some(last) if now_ns < last.at_ns + FAILING_NS => Some(Trouble::Failing(last.reason.clone())),
-            _ => None,
+            _ => state.budget.is_spent_after(0).then_some(Trouble::Spent),
         }
     }
 
@@ -383,7 +383,8 @@ impl Flash {
 impl Drop for Flash {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        self.shared.turn_off(&mut state);
+        state.phase = Phase::Dropped;
+        self.shared.work.notify_one();
         // This ends an injected stall, and keeps further writes from the file.
         self.set_fault(Fault::Errors);
         self.shared.pool.stop();
@@ -395,14 +396,11 @@ impl Drop for Flash {
 
 impl fmt::Debug for Flash {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Flash")
-            .field("head", &self.head())
-            .field("floor", &self.floor())
-            .finish_non_exhaustive()
+        out.debug_struct("Flash").field("floor", &self.floor()).finish_non_exhaustive()
     }
 }
 
-/// The thread that writes. It ends when the tier is closed or off.
+/// The thread that writes. It ends when the tier is closed or dropped.
 struct Writer {
     shared: Arc<Shared>,
     /// The id of this run, once the header has it.
@@ -413,20 +411,10 @@ impl Writer {
     fn run(mut self) {
         while let Some(buffer) = self.next_buffer() {
             let result = self.write(&buffer);
-            let bytes = buffer.padded().len() as u64;
-            let mut state = self.shared.state.lock();
-            state.ring.end_write(buffer, result.is_ok());
-            self.shared.progress.notify_all();
-            match result {
-                Ok(()) => {
-                    state.errors_in_a_row = 0;
-                    state.stats.written_bytes += bytes;
-                }
-                Err(error) => self.note_error(state, &error),
-            }
+            self.end_write(buffer, &result);
         }
-        let is_off = self.shared.state.lock().is_off;
-        if !is_off {
+        let is_closed = self.shared.state.lock().phase == Phase::Closed;
+        if is_closed {
             self.leave_checkpoint();
         }
         self.shared.state.lock().has_writer = false;
@@ -435,10 +423,33 @@ impl Writer {
 
     fn next_buffer(&self) -> Option<Buffer> {
         let mut state = self.shared.state.lock();
-        while !state.is_off && state.phase != Phase::Closed && !state.ring.has_sealed() {
+        if state.has_write_failed && state.phase == Phase::Started {
+            self.shared.work.wait_for(&mut state, RETRY_WAIT);
+        }
+        while matches!(state.phase, Phase::Opened | Phase::Started) && !state.ring.has_sealed() {
             self.shared.work.wait(&mut state);
         }
-        if state.is_off { None } else { state.ring.begin_write() }
+        if state.phase == Phase::Dropped { None } else { state.ring.begin_write() }
+    }
+
+    fn end_write(&self, buffer: Buffer, result: &io::Result<()>) {
+        let mut state = self.shared.state.lock();
+        match result {
+            Ok(()) => state.stats.written_bytes += buffer.padded().len() as u64,
+            Err(error) => self.note_error(&mut state, error),
+        }
+        state.has_write_failed = result.is_err();
+        // After a failure, the records stay readable in their buffer, and the ring does not move over older ones.
+        if result.is_ok() || state.phase == Phase::Closed {
+            state.ring.end_write(buffer);
+        }
+        state.lacks_buffers = false;
+        let wakers = std::mem::take(&mut state.wakers);
+        drop(state);
+        self.shared.progress.notify_all();
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     fn write(&mut self, buffer: &Buffer) -> io::Result<()> {
@@ -457,18 +468,19 @@ impl Writer {
         let synced = if self.run_id.is_some() { self.shared.disk.sync() } else { Ok(()) };
         let mut state = self.shared.state.lock();
         if let Err(error) = synced {
-            self.note_error(state, &error);
+            self.note_error(&mut state, &error);
             return;
         }
         state.checkpoint = Some(Checkpoint {
             run_id: self.run_id.unwrap_or(self.shared.earlier_run_id),
+            hash_seed: self.shared.hash_seed.load(Ordering::Relaxed),
             ring_bytes: self.shared.ring_bytes,
             floor: state.ring.floor,
-            head: state.ring.head.next_multiple_of(BLOCK_BYTES as u64),
+            head: state.ring.head,
         });
     }
 
-    fn note_error(&self, mut state: MutexGuard<'_, State>, error: &io::Error) {
+    fn note_error(&self, state: &mut State, error: &io::Error) {
         state.stats.write_errors += 1;
         self.shared.note_error(state, format!("write: {error}"));
     }

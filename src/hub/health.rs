@@ -89,9 +89,9 @@ impl Hub {
             let (state, next_step) = match trouble {
                 Trouble::Slow => ("does not answer, so its values are misses".to_owned(), "check the disk"),
                 Trouble::Failing(error) => (format!("has errors ({error})"), "check the disk"),
-                Trouble::Off(error) => (
-                    format!("is off after repeated errors ({error})"),
-                    "check the disk, and restart the server",
+                Trouble::Spent => (
+                    "has spent its daily writes, so new values are evicted".to_owned(),
+                    "raise flash-daily-writes if the disk can bear it",
                 ),
             };
             return degraded(format!("the flash disk of {subject} {state}"), next_step);

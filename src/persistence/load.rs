@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
@@ -35,7 +35,7 @@ use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
 use larder_store::compression::snapshot::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::db::put::NewValue;
-use larder_store::flash::restart::StubLoader;
+use larder_store::flash::restart::{CHECKPOINT_FIELD, StubLoader};
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, RdbReader, kind};
 
@@ -214,6 +214,14 @@ pub(crate) fn latest_path(config: &Config) -> Option<PathBuf> {
         Some(is_original && is_older)
     };
     Some(if !restart_path.exists() || is_outdated() == Some(true) { rdb_path } else { restart_path })
+}
+
+/// Whether a restart file was written with a flash tier that has changed since.
+pub(crate) fn has_void_stubs(hub: &Hub, path: &Path) -> bool {
+    let Ok(file) = larder_base::file::open(path) else { return false };
+    let head = read_head(&file, file.metadata().map_or(0, |metadata| metadata.len()));
+    hub.keyspace.has_flash()
+        && field(&head, CHECKPOINT_FIELD).is_some_and(|checkpoint| !hub.keyspace.can_resume_flash(checkpoint))
 }
 
 fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {

@@ -127,7 +127,8 @@ pub fn find_snapshot(
             )
         })?;
     }
-    let (file, path) = match (inherited, load::latest_path(config)) {
+    let stored = if inherited.is_none() { choose_file(hub, config) } else { None };
+    let (file, path) = match (inherited, stored) {
         (Some(file), _) => (file, None),
         (None, None) => return Ok(None),
         (None, Some(path)) => match open(&path) {
@@ -140,14 +141,26 @@ pub fn find_snapshot(
             }
         },
     };
-    if let Some(ignored) =
-        config.restart_path().filter(|restart| restart.exists() && path == config.snapshot_path())
-    {
-        warn!("{} is not loaded, because {} has been replaced since", ignored.display(), config.dbfilename.0);
-    }
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     hub.persistence.begin_load(bytes.max(1), hub.clock.wall_ms());
     Ok(Some(Snapshot { file, bytes, path }))
+}
+
+/// The file in `dir` that this start loads. The log says why, if that is the RDB file although there is a restart file.
+fn choose_file(hub: &Hub, config: &Config) -> Option<PathBuf> {
+    let latest = load::latest_path(config)?;
+    let Some(restart) = config.restart_path().filter(|path| path.exists()) else { return Some(latest) };
+    let name = &config.dbfilename.0;
+    if latest != restart {
+        warn!("{} is not loaded, because {name} has been replaced since", restart.display());
+    } else if let Some(saved) = config.snapshot_path().filter(|path| path.exists())
+        && load::has_void_stubs(hub, &restart)
+    {
+        LoadedFile { path: Some(restart) }
+            .keep(&format!("its flash file is missing or was written since, so {name} is loaded instead"));
+        return Some(saved);
+    }
+    Some(latest)
 }
 
 /// Checks that a file can be created beside `path`. A full disk passes, because it may have room again later.

@@ -35,7 +35,7 @@
 //! value/        the data types: lists, sets, sorted sets, hashes and streams
 //! attributes/   the format of stale window, cache tags and cost of the load
 //! compression/  compressed strings, and the training of their dictionaries
-//! flash/        strings on an SSD, whose entries keep a stub
+//! flash/        values on an SSD, whose entries keep a stub
 //! memory/       allocation, defragmentation and maxmemory
 //! expiry/       expirations of keys and hash fields
 //! eviction/     policies and S3-FIFO

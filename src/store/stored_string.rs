@@ -19,8 +19,15 @@ pub enum StoredString<'a> {
     /// It can be shared without copying.
     Shared(&'a Bytes),
     Compressed(CompressedValue<'a>),
-    /// It is on the disk. Commands meet only those that were not [promoted](crate::db::Db::promote) before their handler.
+    /// It is on the disk. Only its length is known until it is [promoted](crate::db::Db::promote).
     Cold(Cold<'a>),
+}
+
+/// The bytes of a value that should have been promoted. A release treats it as damaged.
+#[cold]
+pub fn unpromoted<T>() -> Option<T> {
+    debug_assert!(false, "a command reads a value that its row does not declare");
+    None
 }
 
 /// The bytes of a string that a client reads.
@@ -57,7 +64,7 @@ impl<'a> StoredString<'a> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
             EntryKind::Compressed => match as_stub(entry::payload(cell)) {
-                Some(payload) => Some(Self::Cold(Cold { payload, stubs })),
+                Some(payload) => Some(Cold { payload, stubs }).filter(|cold| !cold.is_hash()).map(Self::Cold),
                 None => {
                     let value = compressed_values.get(entry::payload(cell), objects);
                     (!value.is_hash).then_some(Self::Compressed(value))
@@ -92,7 +99,8 @@ impl<'a> StoredString<'a> {
         }
     }
 
-    /// The bytes of the string; `None` if it is [damaged](CompressedValue::expand_into), or the [disk](Cold::read_into) fails.
+    /// The bytes of the string; `None` if it is [damaged](CompressedValue::expand_into).
+    /// It must not be on the disk.
     #[inline]
     pub fn plain(self) -> Option<Cow<'a, [u8]>> {
         match self {
@@ -102,10 +110,7 @@ impl<'a> StoredString<'a> {
                 let mut plain = Vec::new();
                 compressed.expand_into(&mut plain).then_some(Cow::Owned(plain))
             }
-            Self::Cold(cold) => {
-                let mut plain = Vec::new();
-                cold.read_into(&mut plain).then_some(Cow::Owned(plain))
-            }
+            Self::Cold(_) => unpromoted(),
         }
     }
 
@@ -130,10 +135,7 @@ impl<'a> StoredString<'a> {
                 buffer.clear();
                 compressed.expand_into(buffer).then_some(buffer)
             }
-            Self::Cold(cold) => {
-                buffer.clear();
-                cold.read_into(buffer).then_some(buffer)
-            }
+            Self::Cold(_) => unpromoted(),
         }
     }
 

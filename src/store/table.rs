@@ -19,7 +19,6 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
 use crate::memory::object::{Object, ObjectTable};
 use crate::stored_string::StoredString;
-use crate::value::hash::Hash;
 use crate::value::{Value, ValueRef, ValueType};
 use larder_base::rng::Rng;
 
@@ -57,7 +56,7 @@ pub(crate) struct Belongings {
 #[derive(Debug, Default)]
 pub struct ValueBuffer {
     string: Vec<u8>,
-    hash: Option<Hash>,
+    pub(crate) value: Option<Value>,
 }
 
 impl EntryTable {
@@ -137,7 +136,7 @@ impl EntryTable {
         StoredString::of(self.arena.cell(handle), &self.objects, &self.compressed_values, &self.stubs)
     }
 
-    /// An entry's string if it is on the disk.
+    /// An entry's value if it is on the disk.
     #[inline]
     pub(crate) fn cold(&self, handle: Handle) -> Option<Cold<'_>> {
         let cell = self.arena.cell(handle);
@@ -191,9 +190,7 @@ impl EntryTable {
             return string.plain_in(&mut buffer.string).map(ValueRef::Str);
         }
         match self.compressed_hash(handle) {
-            Some(compressed) => {
-                Some(ValueRef::Hash(Hash::as_ref(buffer.hash.insert(compressed.expand_hash()?))))
-            }
+            Some(compressed) => Some(Value::as_ref(buffer.value.insert(compressed.expand_value()?))),
             None => self.collection(handle),
         }
     }
@@ -217,7 +214,7 @@ impl EntryTable {
             EntryKind::Compressed => {
                 let payload = entry::payload(cell);
                 if let Some(stub) = as_stub(payload) {
-                    let stub = Some(Stub::decode(stub).share(entry::key(cell).len()));
+                    let stub = Some(Stub::decode(stub).share());
                     return Belongings { stub, ..Belongings::default() };
                 }
                 let compressed = Some(self.compressed_values.get(payload, &self.objects).share());

@@ -23,8 +23,9 @@ use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::ActiveExpiry;
 use crate::flash::Options;
-use crate::flash::reads::ColdReads;
+use crate::flash::stub::remembered_record;
 use crate::memory::defrag::Defragmenter;
+use crate::value::Value;
 use larder_base::clock::Clock;
 use larder_base::rng::Rng;
 
@@ -83,8 +84,9 @@ fn open_flash(keyspace: &Keyspace) -> TempDir {
         memory_bytes: 256 << 20,
         // With a clock that stands still, a slow machine never looks like a stalled disk.
         clock: Clock::manual(START_MS),
+        bypasses_buffers: true,
     };
-    keyspace.open_flash(options, true).expect("a tier");
+    keyspace.open_flash(options).expect("a tier");
     keyspace.start_flash();
     folder
 }
@@ -163,16 +165,14 @@ impl World {
     }
 
     fn step(&mut self) {
-        // The tier then refuses no value, however slow the disk is.
-        drop(self.keyspace.wait_for_flash(VALUE_BYTES_MAX as usize));
         let db = self.rng.below(DBS) as usize;
         match self.rng.below(100) {
             0..=39 => self.on_key(db, Self::set),
-            40..=54 => self.on_key(db, Self::edit),
+            40..=54 => self.on_value(db, Self::edit),
             55..=59 => self.on_key(db, Self::overwrite),
             60..=66 => self.on_key(db, Self::set_expiry),
             67..=76 => self.on_key(db, Self::remove),
-            77..=86 => self.on_key(db, Self::read),
+            77..=86 => self.on_value(db, Self::read),
             87 => self.now_ms += self.rng.below(4000),
             88 => self.expire(db),
             89..=92 => self.evict(db),
@@ -184,16 +184,28 @@ impl World {
         }
     }
 
-    /// Runs an operation on a random key. With a tier, it meets the stub or the promoted value, and the value is spilled after it.
+    /// Runs an operation on a random key. With a tier, it meets the stub or the promoted value, and the value is usually spilled after it.
     fn on_key(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8])) {
+        let promotes = self.keyspace.has_flash() && self.rng.below(2) == 0;
+        self.run(db, operation, promotes);
+    }
+
+    /// As [`Self::on_key`], for an operation that needs the value.
+    fn on_value(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8])) {
+        self.run(db, operation, true);
+    }
+
+    fn run(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8]), promotes: bool) {
         let name = self.key();
         let key = self.keyspace.shard_map().key(&name);
-        if self.keyspace.has_flash() && self.rng.below(2) == 0 {
-            let promoted = self.guard().db(db).promote(&key, self.now_ms, &mut ColdReads::default());
-            assert_eq!(promoted, Ok(()));
+        let cold = self.guard().db(db).cold(&key, self.now_ms).map(|cold| cold.detach());
+        if let Some(cold) = cold.filter(|_| promotes) {
+            assert_eq!(self.guard().db(db).promote(&key, &cold.start_read()), Ok(true));
         }
         operation(self, db, &name);
-        self.guard().db(db).spill_for_test(&key);
+        if self.keyspace.has_flash() && self.rng.below(4) != 0 {
+            self.guard().db(db).spill_for_test(&key);
+        }
     }
 
     fn set(&mut self, db: usize, key: &[u8]) {
@@ -256,7 +268,8 @@ impl World {
             *byte ^= 0x55;
         }
         if !held.overwrite(&key_in, found, value, now_ms) {
-            let is_compressed = held.expansion_bytes(found).is_some();
+            let is_promoted = remembered_record(held.table.arena.cell(held.handle(found)), 0).is_some();
+            let is_compressed = held.expansion_bytes(found).is_some() || is_promoted;
             assert!(
                 is_compressed || value.len() + key.len() > 200,
                 "a short string must be overwritten in place"
@@ -321,9 +334,8 @@ impl World {
         let now_ms = self.now_ms;
         let mut guard = keyspace.lock(0);
         let policy = keyspace.policy();
-        // A victim loses its key or becomes a stub, and a stub is never a victim.
-        let in_memory = |db: &Db| db.entries() - db.table.stubs.totals.values as usize;
-        let before = in_memory(guard.db(db));
+        let before = guard.db(db).entries();
+        let stubs_before = guard.db(db).table.stubs.totals.values;
         // A short victim may need some steps of clearing first. Other databases take no part here.
         let evicted = loop {
             let eras = &guard.eras.clone();
@@ -338,16 +350,18 @@ impl World {
                 eras.report(keyspace.all_shards(), eras.lowest(), next);
             }
         };
-        let after = in_memory(guard.db(db));
-        assert_eq!(before - after, usize::from(evicted.is_some()));
+        // A victim loses its key, becomes a stub, or waits for the disk.
+        let spilled = guard.db(db).table.stubs.totals.values.saturating_sub(stubs_before) as usize;
+        assert_eq!(
+            before - guard.db(db).entries() + spilled,
+            usize::from(evicted.is_some_and(|bytes| bytes > 0))
+        );
         if policy == Policy::NoEviction {
             assert_eq!(evicted, None);
         }
         let held = guard.db(db);
         let rebuilding = held.eviction.queue_rebuild_slab.is_some();
-        // One slice of a queue rebuild may meet only stubs.
-        let may_miss = rebuilding && held.table.stubs.totals.values > 0;
-        if !policy.is_volatile() && policy != Policy::NoEviction && !may_miss {
+        if !policy.is_volatile() && policy != Policy::NoEviction {
             assert_eq!(evicted.is_some(), before > 0, "there was something to evict");
         }
         self.model[db].retain(|key, (_, expires_at_ms)| {
@@ -425,6 +439,9 @@ impl World {
                 assert_eq!(held.expires_at_ms(found), *expires_at_ms);
                 match held.string(found).expect("a string") {
                     StoredString::Cold(cold) if !reads_disk => assert_eq!(cold.plain_bytes(), value.len()),
+                    StoredString::Cold(cold) => {
+                        assert!(matches!(cold.detach().read(), Ok(Value::Str(read)) if read == *value))
+                    }
                     string => assert_eq!(&*string.plain().expect("a readable string"), &value[..]),
                 }
             }
@@ -481,7 +498,7 @@ fn random_operations_match_the_model() {
         }
         world.check(true);
         if let Some(stats) = world.keyspace.flash_stats() {
-            assert!(stats.disk.spilled_values > 0);
+            assert!(stats.disk.reads > 100 && stats.disk.buffer_reads == 0, "{stats:?}");
             assert_eq!((stats.disk.refused_values, stats.unreadable_values), (0, 0));
         }
         for db in 0..DBS as usize {

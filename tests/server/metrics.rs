@@ -139,8 +139,9 @@ fn the_pages_contain_exactly_the_metrics_of_the_catalogue() {
         daily_bytes: 5,
         memory_bytes: 0,
         clock: with_flash.clock.clone(),
+        bypasses_buffers: false,
     };
-    with_flash.keyspace.open_flash(options, false).expect("a tier");
+    with_flash.keyspace.open_flash(options).expect("a tier");
     let pages = [page_of(&used_server().hub), page_of(&cluster_node()), page_of(&with_flash)];
     check_values(
         &pages[2],

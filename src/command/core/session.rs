@@ -204,12 +204,24 @@ pub struct PendingReads {
     pub(crate) reads: ColdReads,
     /// The number of these requests; 0 until the pipeline has been read ahead.
     pub(crate) requests: usize,
+    /// The memory that the connection has taken for reads which have yet to start.
+    pub granted_bytes: usize,
+    /// The memory that the first request has taken, and how often its script has started again.
+    pub(crate) request_bytes: usize,
+    pub(crate) restarts: usize,
 }
 
 impl PendingReads {
-    /// The length of all records, including those that have not arrived yet.
+    /// Forgets the first request.
+    pub(crate) fn end_request(&mut self) {
+        self.reads.end_request();
+        *self =
+            Self { reads: std::mem::take(&mut self.reads), requests: self.requests - 1, ..Self::default() };
+    }
+
+    /// Their memory in the ledger.
     pub fn bytes(&self) -> usize {
-        self.reads.bytes()
+        self.reads.bytes() + self.granted_bytes
     }
 }
 
@@ -273,13 +285,15 @@ pub struct Session {
     pub cold_reads: Option<Box<PendingReads>>,
 }
 
-/// The memory for the reply of a session's next request, and for the copies of its arguments.
+/// The memory for the reply of a session's next request, for the copies of its arguments, and for its reads from the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMemory {
     #[default]
     Unasked,
     /// The request runs again once the connection has taken this many bytes.
     Awaited(usize),
+    /// The same for its reads from the flash tier.
+    AwaitedForReads(usize),
     /// The request fails if it needs them again.
     Refused,
 }

@@ -71,7 +71,7 @@ pub(crate) fn check_value(
     check(cx, db, key.bytes, value.heap_bytes().saturating_sub(replaced_bytes))
 }
 
-/// Checks an edit that may add `bytes` by the expansion of a compressed hash. It cannot always be compressed again.
+/// Checks an edit that may add `bytes` by the expansion of a compressed hash, or by a value from the disk. That cannot always be undone.
 ///
 /// # Errors
 /// `OOM`, at the ceiling.
@@ -121,15 +121,24 @@ pub(crate) fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<
     take_room(cx, bytes)
 }
 
-/// The first half of [`make_room`], for a command that calls [`check`] later.
+/// The first half of [`make_room`], for a command that calls [`check`] later. With a flash tier, the command keeps its locks if the
+/// bytes fit below the ceiling, and is otherwise retried.
 ///
 /// # Errors
 /// As [`locks::without_locks`].
 pub(crate) fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
-    if bytes >= SMALL_WRITE_BYTES && !cx.data.keeps_locks {
+    if bytes >= SMALL_WRITE_BYTES && !cx.data.keeps_locks && !(cx.worker.has_flash && bytes <= room_bytes(cx))
+    {
         let hub = cx.hub;
         // The ceiling decides, also if no key may be evicted.
         let _ = locks::without_locks(cx, || reclaimer(hub, key.shard, bytes).before_write(bytes))?;
+        // The values that the command reads may have been spilled in between.
+        if cx.worker.has_flash {
+            if bytes <= room_bytes(cx) {
+                cx.retry_for_store();
+            }
+            return Err(Error::OutOfMemory);
+        }
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
+use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Handler, Spec, category};
 use crate::data::string::{string_bytes, string_length};
 use larder_base::num::parse_i64;
@@ -27,7 +28,10 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    row("encoding", encoding, "2.2.3", "Returns the internal encoding of a value.", Schema::BulkOrNull),
+    Spec {
+        value_use: ValueUse::Always,
+        ..row("encoding", encoding, "2.2.3", "Returns the internal encoding of a value.", Schema::BulkOrNull)
+    },
     row(
         "freq",
         freq,

@@ -1,7 +1,6 @@
 //! Runs a command that has passed all checks: locks, handler, statistics. EXEC and scripts run their commands
 //! here, too.
 
-use std::iter;
 use std::sync::atomic::Ordering;
 
 use crate::admin::{latency, monitor, slowlog};
@@ -200,16 +199,16 @@ fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(
 #[inline(never)]
 fn call_with_flash(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
     let is_nested = cx.data.keeps_locks;
-    let promoted = cold_values::promote(cx, iter::once((command, *args)));
-    let result = promoted.and_then(|()| call_in_memory(cx, command, args));
-    if cx.must_retry {
-        return result;
-    }
-    if !is_nested {
-        cold_values::end_request(cx.session);
-    }
-    if cx.hub.keyspace.spills_all() {
-        cold_values::spill_for_test(cx, command, *args);
+    let start = cx.reply.mark();
+    let mut result = cold_values::call(cx, command.spec, *args, |cx| call_in_memory(cx, command, args));
+    // A request whose reply must wait for memory keeps its reads.
+    if !is_nested && cx.session.cold_reads.is_some() {
+        if cx.reply.has_grown() {
+            result = cx.claim_reply_memory(start).and(result);
+        }
+        if !cx.must_retry && !cx.must_offload {
+            cold_values::end_request(cx);
+        }
     }
     result
 }

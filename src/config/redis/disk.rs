@@ -27,7 +27,8 @@ pub struct AppendOnly {
 pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_append_only: bool) {
     let is_set = |name: &str| explicit.contains(&name);
     let is_single_redis = dialect == Dialect::Redis && !config.is_clustered();
-    if is_single_redis && !is_set("save") {
+    // Each such snapshot would read and write the whole flash tier.
+    if is_single_redis && !is_set("save") && config.flash_size == 0 {
         config.save.0 = REDIS_SAVE_POINTS.to_vec();
     }
     if is_append_only {

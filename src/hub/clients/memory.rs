@@ -158,6 +158,7 @@ impl Client {
             return 0;
         }
         self.relayed_bytes()
+            + self.cold_read_bytes.load(Ordering::Relaxed)
             + self.reserved_bytes.load(Ordering::Relaxed)
             + self.output_memory_bytes.load(Ordering::Relaxed)
     }

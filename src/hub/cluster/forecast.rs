@@ -117,6 +117,8 @@ impl Hub {
         match ending {
             Ending::Upgrade { .. } => false,
             Ending::Save if !self.cluster.is_enabled() => true,
+            // A whole flash tier takes long, so it is written only where Redis would save: with save points.
+            _ if self.keyspace.has_flash() && self.config.load().save.0.is_empty() => false,
             _ => self.config.dialect() == Dialect::Redis,
         }
     }

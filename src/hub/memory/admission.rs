@@ -38,15 +38,18 @@ pub enum Purpose {
     Input,
     /// The reply of the next request, or the copies of its arguments.
     Reply,
+    /// Records from the flash tier. Any number of clients may wait for the disk, so even small ones need room.
+    Reads,
 }
 
 impl Purpose {
     /// The room with which a client may take `bytes` without the turn. Input leaves room for its copies, or complete requests
-    /// would fill the memory while they wait for that.
+    /// would fill the memory while they wait for that. Reads leave room for their reply.
     fn needed_room(self, bytes: usize) -> i64 {
         match self {
             Self::Input => ((1 + REQUEST_COPIES_MAX) * bytes) as i64,
             Self::Reply => bytes as i64,
+            Self::Reads => 2 * bytes as i64,
         }
     }
 }
@@ -274,7 +277,7 @@ impl Hub {
         purpose: Purpose,
     ) -> Grant {
         if client.has(flag::NO_EVICT | flag::LINK | flag::STRANGER)
-            || client.memory_bytes() + wanted_bytes <= READ_BYTES
+            || client.memory_bytes() + wanted_bytes <= READ_BYTES && purpose != Purpose::Reads
         {
             return Grant::Granted;
         }

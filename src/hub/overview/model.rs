@@ -127,8 +127,21 @@ pub struct FlashUse {
     /// The bytes that may be written in a day.
     pub budget_bytes: u64,
     pub budget_left_bytes: u64,
-    /// Whether the disk has errors or is stalled, or the tier is off.
+    /// Whether the disk has errors or is stalled.
     pub is_failing: bool,
+    pub obstacles: FlashObstacles,
+}
+
+/// The parts of the memory that cannot go to the flash tier, in percent. They are known once the memory has been full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlashObstacles {
+    /// Keys that may not be evicted.
+    pub protected: u8,
+    pub short_values: u8,
+    pub short_ttls: u8,
+    pub collections: u8,
+    /// Edited strings, very long values and long keys.
+    pub others: u8,
 }
 
 /// Numbers for consecutive steps of time, the oldest first. All columns have the same length, which is shorter while

@@ -161,7 +161,7 @@ catalog! {
             |now| now.flash.disk.budget_left_bytes;
         Gauge "larder_flash_failing" []
             "Whether the flash disk has errors or is stalled, or the tier is off: 1 or 0."
-            |now| now.flash.disk.trouble.is_some();
+            |now| now.flash.disk.is_failing();
         Counter "larder_flash_errors_total" ["operation"]
             "Failed writes of the flash disk, and reads that have failed or returned damaged bytes."
             |now| by_label([("read", now.flash.disk.read_errors), ("write", now.flash.disk.write_errors)]);

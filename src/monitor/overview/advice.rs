@@ -43,13 +43,6 @@ pub(crate) fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: 
     Advice { curve: curve.into(), sentences, rules, ..Advice::default() }
 }
 
-/// The advice for a server with a flash tier. The simulations lack the tier, so their curve would count its hits as misses.
-pub(crate) fn advise_with_flash(prefixes: &[PrefixRow]) -> Advice {
-    let sentence = "There is no prediction of the hit ratio with a flash tier. More memory would mainly turn hits from \
-        the disk into hits from memory.";
-    Advice { sentences: vec![sentence.to_owned()], rules: suggest_rules(prefixes), ..Advice::default() }
-}
-
 /// The sentences for an advice without a curve: how full the cache is, and how many reads it has had. `total` and `hour`
 /// are those of all nodes.
 pub(crate) fn describe_use(total: &Load, hour: &Series) -> Vec<String> {
@@ -139,7 +132,7 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
 }
 
 /// Rules for the first prefixes that need one.
-fn suggest_rules(rows: &[PrefixRow]) -> Vec<SuggestedRule> {
+pub(crate) fn suggest_rules(rows: &[PrefixRow]) -> Vec<SuggestedRule> {
     let names_databases = rows.iter().any(|row| row.db != 0);
     let mut seen = BTreeSet::new();
     let mut rules = Vec::new();

@@ -52,19 +52,11 @@ pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
         save.succeeded_ms != 0 || save.error.is_some()
     };
     let needed_bytes = if has_saved || !config.save.0.is_empty() || hub.ends_with_rdb_file() {
-        hub.keyspace.plain_bytes().saturating_add(cold_plain_bytes(hub))
+        hub.keyspace.plain_bytes() + hub.keyspace.flash_stats().map_or(0, |tier| tier.stubs.plain_bytes)
     } else {
         hub.final_snapshot_bytes()
     };
     Some(DiskRoom { needed_bytes, free_bytes: hub.free_disk_bytes()? })
-}
-
-/// An estimate of the plain length of the values on the flash tier. It assumes that they have shrunk like those in memory.
-fn cold_plain_bytes(hub: &Hub) -> u64 {
-    let Some(tier) = hub.keyspace.flash_stats() else { return 0 };
-    let hot_bytes = hub.keyspace.used_bytes().saturating_sub(tier.stubs.memory_bytes + tier.buffer_bytes);
-    let saved_bytes = hub.keyspace.compression_stats().saved_bytes();
-    (tier.stubs.record_bytes as f64 * (1.0 + saved_bytes as f64 / hot_bytes.max(1) as f64)) as u64
 }
 
 fn shared_settings(config: &Config) -> BTreeMap<String, String> {

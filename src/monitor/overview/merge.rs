@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::overview::advice::{advise, advise_with_flash, describe_use};
+use crate::overview::advice::{advise, describe_use, suggest_rules};
 use crate::overview::checks::{self, CheckedNode};
+use crate::overview::flash;
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::overview::{gain, waits};
@@ -16,7 +17,7 @@ use larder_cluster::slot_table::SlotTable;
 use larder_hub::events;
 use larder_hub::overview::keys::{ROWS_MAX, main_prefixes};
 use larder_hub::overview::model::{
-    CompressionEffect, Condition, Connect, FlashUse, Load, NodeRow, Overview, PrefixRow, Series,
+    Advice, CompressionEffect, Condition, Connect, FlashUse, Load, NodeRow, Overview, PrefixRow, Series,
 };
 use larder_hub::overview::report::Report;
 
@@ -77,7 +78,11 @@ impl Reports {
             .collect();
         let health = worst_health(&view.health, &current);
         let advice = match view.flash {
-            Some(_) => advise_with_flash(&prefixes),
+            Some(tier) => Advice {
+                sentences: flash::describe(&tier),
+                rules: suggest_rules(&prefixes),
+                ..Advice::default()
+            },
             None => advise(current.iter().map(|report| &report.usage.curve), &prefixes),
         };
         let mut overview = Overview {

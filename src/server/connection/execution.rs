@@ -19,6 +19,7 @@ use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{Closing, ReplyMemory};
 use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, read_ahead};
 use larder_gateway::GatewayContext;
+use larder_hub::clients::flag;
 use larder_resp::ahead::ScannedRequests;
 use larder_resp::args::Args;
 use larder_resp::long_input::LongInput;
@@ -43,9 +44,12 @@ impl Connection {
         if self.movable.has_waited && self.stream.has_ended() {
             return NextStep::Close;
         }
-        if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory
-            && !self.take_reply_memory(&mut scratch.worker, bytes)
-        {
+        let has_memory = match self.movable.session.reply_memory {
+            ReplyMemory::Awaited(bytes) => self.take_reply_memory(&mut scratch.worker, bytes),
+            ReplyMemory::AwaitedForReads(bytes) => self.take_read_memory(&mut scratch.worker, bytes),
+            ReplyMemory::Unasked | ReplyMemory::Refused => true,
+        };
+        if !has_memory {
             return self.on_no_input();
         }
         let input = mem::take(&mut self.movable.input);
@@ -302,7 +306,7 @@ impl Connection {
         if input.len() + self.guard.client.queued_bytes.load(Ordering::Relaxed) > READ_BYTES {
             match self.movable.session.claim_copies(&worker.hub, worker.state.config(), args) {
                 ReplyMemory::Unasked => {}
-                ReplyMemory::Awaited(_) => return false,
+                ReplyMemory::Awaited(_) | ReplyMemory::AwaitedForReads(_) => return false,
                 ReplyMemory::Refused => {
                     worker.hub.count_client_eviction(&self.guard.client, self.guard.client.memory_bytes());
                     reply.error(&NO_ROOM);
@@ -319,6 +323,7 @@ impl Connection {
         match (execute_inline(worker, &mut self.movable.session, reply, &args), &mut self.pipeline) {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {
+                self.publish_cold_reads();
                 let args = args.to_owned();
                 hold(&mut self.movable.held, &mut self.movable.session, None, reply);
                 self.block(worker, reply, args);
@@ -342,7 +347,10 @@ impl Connection {
                 }
             }
             (CommandOutcome::Retry, _)
-                if matches!(self.movable.session.reply_memory, ReplyMemory::Awaited(_)) =>
+                if matches!(
+                    self.movable.session.reply_memory,
+                    ReplyMemory::Awaited(_) | ReplyMemory::AwaitedForReads(_)
+                ) =>
             {
                 return false;
             }
@@ -369,7 +377,11 @@ impl Connection {
         self.guard.client.commands.add(1);
         match self.movable.session.closing {
             None => {}
-            Some(Closing::AfterReply) => self.movable.state = ConnectionState::Closing,
+            Some(Closing::AfterReply) => {
+                // Other threads must know that before the client has its reply.
+                self.guard.client.set(flag::CLOSING, true);
+                self.movable.state = ConnectionState::Closing;
+            }
             Some(Closing::Now) => self.movable.state = ConnectionState::Aborted,
         }
     }

@@ -104,7 +104,7 @@ impl Connection {
     /// Keeps input that was not executed. The connection's buffer must be empty.
     pub(super) fn buffer_input(&mut self, rest: &[u8]) {
         // A long value must ask for its memory, which the next read does.
-        let room = (self.movable.missing_bytes + OPTIONS_BYTES).max(READ_GROWTH_BYTES);
+        let room = (self.movable.missing_bytes + OPTIONS_BYTES).max(self.growth_min_bytes(rest.len()));
         self.movable.input.reserve_exact(rest.len() + if room <= READ_BYTES { room } else { 0 });
         self.movable.input.extend_from_slice(rest);
     }
@@ -193,6 +193,16 @@ impl Connection {
         }
     }
 
+    /// The least growth of a buffer of this length. Thousands of clients may wait with a few short requests each, so the buffer
+    /// behind a complete request at most doubles.
+    fn growth_min_bytes(&self, length: usize) -> usize {
+        if self.movable.missing_bytes == 0 {
+            length.clamp(OPTIONS_BYTES, READ_GROWTH_BYTES)
+        } else {
+            READ_GROWTH_BYTES
+        }
+    }
+
     /// The room that the next read needs, or 0 if the buffer has enough.
     fn input_growth_bytes(&self) -> usize {
         let length = self.movable.input.len();
@@ -202,7 +212,7 @@ impl Connection {
             return 0;
         }
         if missing_bytes <= READ_GROWTH_BYTES {
-            return READ_GROWTH_BYTES.max(length / 2);
+            return self.growth_min_bytes(length).max(length / 2);
         }
         let mut capacity = length + missing_bytes + OPTIONS_BYTES;
         while capacity / GROWTH_FACTOR >= length + READ_GROWTH_BYTES {
@@ -292,6 +302,23 @@ impl Connection {
             Grant::Refused => ReplyMemory::Refused,
             Grant::Granted => {
                 self.guard.client.reserved_bytes.store(bytes, Ordering::Relaxed);
+                worker.hub.count_client_memory(&self.guard.client, worker.state.config());
+                ReplyMemory::Unasked
+            }
+        };
+        true
+    }
+
+    /// As [`Self::take_reply_memory`], for its reads from the flash tier.
+    #[cold]
+    pub(super) fn take_read_memory(&mut self, worker: &mut WorkerLocal, bytes: usize) -> bool {
+        self.publish_cold_reads();
+        self.movable.session.reply_memory = match self.take_memory(worker, bytes, Purpose::Reads) {
+            Grant::Later => return false,
+            Grant::Refused => ReplyMemory::Refused,
+            Grant::Granted => {
+                self.movable.session.cold_reads.get_or_insert_default().granted_bytes = bytes;
+                self.publish_cold_reads();
                 worker.hub.count_client_memory(&self.guard.client, worker.state.config());
                 ReplyMemory::Unasked
             }

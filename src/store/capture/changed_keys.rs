@@ -8,7 +8,6 @@ use crate::capture::records::put_attributes;
 use crate::keyspace::Keyspace;
 use crate::table::ValueBuffer;
 use crate::transfer::dirty_keys::DirtyKeys;
-use crate::value::ValueRef;
 use crate::value::rdb::{self, Dialect};
 
 /// Keys that one step reads.
@@ -151,7 +150,7 @@ impl ShardChanges<'_> {
         for (index, cold, attributes) in cold_keys {
             // A value that cannot be read counts as evicted.
             if let Ok(plain) = cold.read() {
-                rdb::encode(ValueRef::Str(&plain), dialect, &mut changed[index].value);
+                rdb::encode(plain.as_ref(), dialect, &mut changed[index].value);
                 put_attributes(&mut changed[index].value, attributes.as_attributes());
             }
         }

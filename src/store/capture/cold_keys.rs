@@ -16,9 +16,9 @@ pub const COLD_KEY_FIELD: &[u8] = b"larder-cold";
 const READS_MAX: usize = 16;
 
 impl ColdKey {
-    fn push(&self, string: &[u8], dialect: Dialect, out: &mut RecordBuffer) {
+    fn push(&self, value: ValueRef<'_>, dialect: Dialect, out: &mut RecordBuffer) {
         let meta = KeyMeta { attributes: self.attributes.as_attributes(), ..self.meta };
-        out.push(meta, &self.name, |out| rdb::encode(ValueRef::Str(string), dialect, out));
+        out.push(meta, &self.name, |out| rdb::encode(value, dialect, out));
     }
 }
 
@@ -46,20 +46,17 @@ impl ColdKeys {
         }
         let key = self.keys.pop_front()?;
         let plain = self.reads.pop_front()?.wait().and_then(|record| key.value.plain(record));
-        Some(plain.map(|plain| key.push(&plain, dialect, out)))
+        Some(plain.map(|plain| key.push(plain.as_ref(), dialect, out)))
     }
 
     /// As [`Self::push_value`], with the stub in place of the value. It reads nothing.
     pub fn push_stub(&mut self, out: &mut RecordBuffer) -> Option<Result<(), ReadError>> {
         let key = self.keys.pop_front()?;
-        let flash = &key.value.tier.flash;
-        let location = key.value.stub.location;
-        // The next process cannot tell that a record was never written, or was evicted. So only readable ones are named.
-        if !flash.is_readable(location) || location.position < flash.floor() {
+        if key.value.stub.location.position < key.value.tier.flash.floor() {
             return Some(Err(ReadError::Dropped));
         }
         let mut record = RecordBuffer::default();
-        key.push(&key.value.stub.encode(), Dialect::Internal, &mut record);
+        key.push(ValueRef::Str(&key.value.stub_across_restart().encode()), Dialect::Internal, &mut record);
         out.keys += 1;
         out.tail.push(opcode::AUX);
         rdb::put_text(&mut out.tail, COLD_KEY_FIELD);

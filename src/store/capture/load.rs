@@ -50,19 +50,11 @@ impl LoadedKey<'_> {
 }
 
 impl Keyspace {
-    /// Waits until the flash tier, if any, can take the values that a command of `wanted_bytes` would evict. It is for a thread
-    /// that loads keys by commands, and holds no lock.
-    pub fn wait_before_load(&self, wanted_bytes: usize) {
-        // The eviction in the background fills the same buffers, so half of them are left for it.
-        drop(self.wait_for_flash(wanted_bytes + self.flash_buffer_bytes() as usize / 2));
-    }
-
     /// Stores keys that belong to one shard, under one hold of its lock, and empties the list. Returns the number of
     /// keys for which there is no room.
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
         self.train_if_needed(wanted_bytes);
-        let _turn = self.wait_for_flash(wanted_bytes);
         // As in Redis, `noeviction` loads all keys, and refuses writes afterwards.
         if self.reclaimer(shard).before_load(wanted_bytes) == Err(OutOfMemory) && self.evicts() {
             return keys.drain(..).count();

@@ -15,6 +15,7 @@ use zstd_safe::{CCtx, CDict, DCtx, DDict};
 
 use super::hot_values::HotAccount;
 use larder_base::clock::thread_cpu_ns;
+use larder_base::crc64::crc64;
 
 /// Longest string that is compressed. Zstandard may split a longer one into several blocks.
 pub(crate) const PLAIN_BYTES_MAX: usize = 128 * 1024 - 1;
@@ -84,6 +85,8 @@ pub(crate) struct Dictionary {
     pub(crate) number: u8,
     /// For snapshots. Zstandard does not return its own copy.
     pub(super) content: Box<[u8]>,
+    /// That of the content.
+    pub(crate) checksum: u64,
     tables: DDict<'static>,
     charge: Charge,
 }
@@ -174,7 +177,13 @@ impl Encoder {
     pub(super) fn new(content: &[u8], number: u8, meter: &Arc<Meter>, context_bytes: usize) -> Option<Self> {
         let tables = DDict::try_create(content)?;
         let charge = Charge::new(meter, tables.sizeof() + content.len());
-        let dictionary = Arc::new(Dictionary { number, content: content.into(), tables, charge });
+        let dictionary = Arc::new(Dictionary {
+            number,
+            checksum: crc64(content),
+            content: content.into(),
+            tables,
+            charge,
+        });
         let tables = CDict::try_create(content, LEVEL)?;
         let charge = Charge::new(meter, tables.sizeof() + context_bytes);
         Some(Self { dictionary, context_bytes, tables, charge })

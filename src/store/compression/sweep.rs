@@ -228,7 +228,7 @@ impl<'a> Sweeper<'a> {
         if !compressed.expand_into(&mut plain)
             || cursor.verifies && is_hash && Hash::from_flat(&plain).is_none()
         {
-            self.db.evict_unreadable(handle);
+            self.db.evict_entry(handle);
             return SLICE_BYTES;
         }
         let plain_bytes = plain.len();

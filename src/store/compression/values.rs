@@ -32,7 +32,7 @@ pub(crate) const INLINE_CONTENT_MAX: usize =
 const _: () = assert!(PLAIN_BYTES_MAX < 1 << LENGTH_BITS);
 
 /// The first bytes of a payload.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) plain_bytes: usize,
     pub(crate) dictionary: u8,

@@ -172,7 +172,13 @@ impl Db {
         let attributes = copied.as_ref().map(AttributesBuf::as_attributes).unwrap_or_default();
         let key = self.table.shard_map.key(&name);
         let found = self.found(handle);
-        put(self, &key, Some(found), Metadata { expires_at_ms, raw, attributes })
+        let is_stale = entry::is_marked_stale(self.table.arena.cell(handle));
+        put(self, &key, Some(found), Metadata { expires_at_ms, raw, attributes })?;
+        // The write has removed the mark. Without it, the observers would see the end of the TTL again.
+        if is_stale && let Some(new) = self.table.peek(&key) {
+            self.set_stale_mark(new, expires_at_ms);
+        }
+        Ok(())
     }
 
     /// Replaces an entry's value with its compressed form. No observer sees that.
@@ -226,7 +232,7 @@ impl Db {
     #[inline(never)]
     fn expand_compressed(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {
         let Some(plain) = self.plain_string(found).map(Cow::into_owned) else {
-            self.evict_unreadable(found.handle);
+            self.evict_entry(found.handle);
             return Ok(None);
         };
         // The entry gets the flag `raw`, so that the sweep does not compress it again. Clients see no change, because
@@ -235,9 +241,9 @@ impl Db {
         Ok(self.peek(key))
     }
 
-    /// Evicts an entry whose compressed value is damaged or whose record is lost, whatever the policy.
+    /// Evicts an entry whatever the policy, because its value is damaged, or the flash tier has lost or refused it.
     #[cold]
-    pub(crate) fn evict_unreadable(&mut self, handle: Handle) {
+    pub(crate) fn evict_entry(&mut self, handle: Handle) {
         self.remove_entry(self.table.key_hash(handle), handle, Cause::Eviction);
         self.removals.evicted += 1;
     }

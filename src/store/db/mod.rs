@@ -16,7 +16,7 @@
 //! read         look-ups, and all that an entry tells, including its string
 //! put          writes of whole entries
 //! compress     writes of compressed values, and changes of a value's form
-//! spill        moves strings to the flash tier and back
+//! spill        moves values to the flash tier and back
 //! string_edit  edits of strings
 //! collections  typed editing of the other values
 //! rename       RENAME, COPY and MOVE
@@ -29,7 +29,7 @@
 //!
 //! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once, under its key's
 //! hash. An entry is in the expiry index if and only if it has an expiration, there under its
-//! deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may evict it, and it has no stub;
+//! deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may evict it;
 //! during a queue rebuild, evictable entries may be missing.
 
 pub mod collections;
@@ -59,7 +59,7 @@ use crate::memory::sparse_slabs::DefragState;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::recent_misses::RecentMisses;
 use crate::observe::registry::ObserverRegistry;
-pub use crate::stored_string::{PlainString, StoredString};
+pub use crate::stored_string::{PlainString, StoredString, unpromoted};
 use crate::table::EntryTable;
 
 /// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers

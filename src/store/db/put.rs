@@ -35,7 +35,7 @@ pub(super) enum Write {
     },
     /// Only the expiration is new.
     Expiry,
-    /// The same value is compressed, expanded, spilled or promoted. That is no change for any observer.
+    /// The same value is compressed, expanded or spilled. That is no change for any observer.
     Form,
 }
 
@@ -71,7 +71,7 @@ pub enum NewValue<'a> {
     String(Cow<'a, [u8]>),
     /// A value of any type, which the store takes over unless it fits into the entry.
     Decoded(Value),
-    /// A string that the flash tier has kept over a restart.
+    /// A value that is on the flash tier.
     Cold(Box<ColdValue>),
     /// A value that was compressed before a restart.
     Compressed(DetachedValue<'a>),
@@ -280,9 +280,12 @@ impl Db {
         let marked = AttributesBuf::from(old.attributes).with_rule_ttl();
         let metadata =
             Metadata { expires_at_ms: Some(expires_at_ms), raw: old.raw, attributes: marked.as_attributes() };
-        let Some(value) = self.string(found).and_then(|string| string.to_bytes()) else { return Ok(()) };
+        let value = match self.table.cold(found.handle) {
+            Some(cold) => Some(NewValue::Cold(Box::new(cold.detach()))),
+            None => self.copy_value(found).map(NewValue::Decoded),
+        };
         // A new expiration alone would not bring the mark to the replicas.
-        self.put(key, Some(found), NewValue::Decoded(Value::Str(value)), metadata, now_ms)
+        value.map_or(Ok(()), |value| self.put(key, Some(found), value, metadata, now_ms))
     }
 
     /// Sets or removes the expiration of an entry. The stale window goes with the expiration.
@@ -451,9 +454,6 @@ impl Db {
         if let Some(object) = self.table.release(belongings) {
             self.has_changed = true;
             self.garbage.push(object);
-        }
-        if belongings.stub.is_some() {
-            self.requeue(key);
         }
         Ok(())
     }

@@ -8,13 +8,14 @@ use crate::attributes::{Attributes, Freshness};
 use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
-use crate::flash::stub::Stubs;
+use crate::flash::stub::{Cold, Stubs};
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
+use crate::stored_string::unpromoted;
 use crate::table::{ValueBuffer, access_clock};
 use crate::value::hash::{Hash, HashRef};
-use crate::value::{ValueRef, ValueType};
+use crate::value::{Value, ValueRef, ValueType};
 
 /// A fresh entry that a read has found.
 #[derive(Clone, Copy, Debug)]
@@ -180,14 +181,19 @@ impl Db {
     pub fn hash(&self, found: Found) -> Option<PlainHash<'_>> {
         match self.collection(found) {
             Some(ValueRef::Hash(hash)) => Some(PlainHash::Stored(hash)),
+            _ if self.table.cold(found.handle).is_some_and(Cold::is_hash) => unpromoted(),
             _ => self.table.compressed_hash(self.handle(found))?.read_hash().map(PlainHash::Expanded),
         }
     }
 
-    /// Borrows a value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged.
+    /// Borrows a value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged. For DEBUG, it waits for a
+    /// value on the disk.
     #[inline]
     pub fn plain_value<'a>(&'a self, found: Found, buffer: &'a mut ValueBuffer) -> Option<ValueRef<'a>> {
-        self.table.plain_value(self.handle(found), buffer)
+        match self.table.cold(self.handle(found)) {
+            Some(cold) => Some(Value::as_ref(buffer.value.insert(cold.detach().read().ok()?))),
+            None => self.table.plain_value(found.handle, buffer),
+        }
     }
 
     /// The string that an entry holds; `None` if the value has another type.

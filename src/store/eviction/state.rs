@@ -7,7 +7,7 @@ use super::eras::{Eras, RankScan, is_short};
 use super::policy::Policy;
 use super::s3fifo::S3Fifo;
 use crate::entry::{self, Queue};
-use crate::flash::stub::is_stub;
+use crate::flash::stub::{STUB_BYTES, is_stub};
 use crate::index::KeyHash;
 use crate::memory::arena::Handle;
 use crate::observe::registry::ObserverRegistry;
@@ -102,17 +102,14 @@ impl EvictionState {
         self.policy == Policy::NoEviction || !self.may_lose(table, handle)
     }
 
-    /// Whether an entry belongs in a queue. A copy does not, because only its primary evicts. Nor does a stub, which leaves with
-    /// its record.
+    /// Whether an entry belongs in a queue. A copy does not, because only its primary evicts.
     pub(crate) fn is_evictable(
         &self,
         table: &EntryTable,
         observers: &ObserverRegistry,
         handle: Handle,
     ) -> bool {
-        self.may_lose(table, handle)
-            && !observers.is_replica_entry(table, handle)
-            && !is_stub(table.arena.cell(handle))
+        self.may_lose(table, handle) && !observers.is_replica_entry(table, handle)
     }
 
     /// Whether the rules and the kind of policy allow the eviction of an entry.
@@ -155,7 +152,9 @@ impl EvictionState {
     ) {
         let bytes = table.footprint(handle);
         let keeps_order = self.keeps_order();
-        self.filled_bytes += bytes;
+        // Eras measure the time in which keys are evicted, so a value that will be spilled counts only with its stub.
+        let will_spill = table.stubs.tier.is_some() && table.suits_tier(handle) == Ok(true);
+        self.filled_bytes += if will_spill { table.key(handle).len() + STUB_BYTES } else { bytes };
         if self.filled_bytes >= FILL_STEP_BYTES && keeps_order {
             self.eras.fill(std::mem::take(&mut self.filled_bytes));
         }

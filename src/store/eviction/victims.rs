@@ -11,11 +11,10 @@ use crate::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::memory::arena::Handle;
 use crate::observe::change::Cause;
 use larder_base::rng::Rng;
+use larder_flash::Refusal;
 
 /// Victims in a batch, about as many as the cache lines that a core can load at once.
 const VICTIMS_MAX: usize = 16;
-/// Estimated bytes of the cell that a spilled entry keeps.
-const STUB_CELL_BYTES: usize = 64;
 /// Entries that one slice of the queue rebuild visits at most.
 const REQUEUED_PER_SLICE: usize = 1024;
 /// Entries that a replica draws at random to find one that it may evict.
@@ -64,8 +63,10 @@ impl<'a> Evictor<'a> {
                 self.db.eviction.include_in_scan(&self.db.table, handle);
                 continue;
             }
-            if self.db.table.stubs.tier.is_some() && self.db.spill(handle, queue) {
-                freed += bytes.saturating_sub(STUB_CELL_BYTES);
+            if self.db.table.stubs.tier.is_some()
+                && let Some(spilled_bytes) = self.spill(Victim { handle, queue, bytes }, slice)
+            {
+                freed += spilled_bytes;
                 continue;
             }
             self.db.eviction.count_if_unread(&self.db.table, handle, queue);
@@ -82,6 +83,22 @@ impl<'a> Evictor<'a> {
             freed += bytes;
         }
         Some(freed)
+    }
+
+    /// Gives a victim another turn if the flash tier takes its value, now or later. Returns about the bytes that this frees.
+    #[inline(never)]
+    fn spill(&mut self, victim: Victim, slice: &EvictionSlice) -> Option<usize> {
+        let Victim { handle, queue, bytes } = victim;
+        // No key of a cleared rank may stay, not even as a stub.
+        if slice.cleared_rank.is_some() || self.db.is_spillable(handle) != Ok(true) {
+            return None;
+        }
+        self.db.eviction.queues.push(&mut self.db.table.arena, queue, handle, bytes);
+        match self.db.spill(handle) {
+            Ok(()) => Some(bytes),
+            Err(Refusal::Behind) => Some(0),
+            Err(Refusal::Unable) => None,
+        }
     }
 
     /// Takes the next victims out of their queues. Their removals then wait for memory together.
@@ -112,11 +129,9 @@ impl<'a> Evictor<'a> {
         victims
     }
 
-    /// Whether entries may be in replica slots, pinned or stubs, so that the policy must not choose among all.
+    /// Whether entries may be in replica slots or pinned, so that the policy must not choose among all.
     fn spares_any(&self) -> bool {
-        self.db.observers.has_replica_slots()
-            || self.db.eviction.pins_any
-            || self.db.table.stubs.totals.values > 0
+        self.db.observers.has_replica_slots() || self.db.eviction.pins_any
     }
 
     /// The next victim of the policy among all entries.
@@ -172,12 +187,10 @@ impl<'a> Evictor<'a> {
             .filter(|&handle| !self.is_spared(handle))
     }
 
-    /// Whether an entry is in a replica slot, pinned or a stub.
+    /// Whether an entry is in a replica slot, or pinned.
     fn is_spared(&self, handle: Handle) -> bool {
         let Db { table, observers, eviction, .. } = &*self.db;
-        observers.is_replica_entry(table, handle)
-            || eviction.is_pinned(table, handle)
-            || table.cold(handle).is_some()
+        observers.is_replica_entry(table, handle) || eviction.is_pinned(table, handle)
     }
 
     /// Returns a victim of `volatile-ttl`, or stops the slice if it expires after the deadline.

@@ -7,14 +7,15 @@ use std::task::Waker;
 
 use ahash::RandomState;
 
-use super::stub::Cold;
-use larder_flash::{Location, PendingRead, ReadError};
+use super::stub::ColdValue;
+use larder_flash::{Location, PendingRead};
 
 #[derive(Debug)]
-enum Read {
-    Started(PendingRead),
-    /// The result stays, because equal values may share a record.
-    Ended(Result<Vec<u8>, ReadError>),
+struct Read {
+    pending: PendingRead,
+    bytes: usize,
+    /// It is for a later request of the pipeline.
+    is_ahead: bool,
 }
 
 /// The reads of one client. Dropping them cancels those that have not ended.
@@ -25,33 +26,32 @@ pub struct ColdReads {
 }
 
 impl ColdReads {
-    /// Starts to read a string, unless that has happened already. Returns whether the read has ended. Otherwise the waker
-    /// that started it is called at its end. A timeout calls no waker, so the caller must also ask from time to time.
-    pub fn start(&mut self, cold: Cold<'_>, waker: &Waker) -> bool {
-        let Some(tier) = &cold.stubs.tier else { return true };
-        let location = cold.stub().location;
-        let read = self.reads.entry(location).or_insert_with(|| {
-            self.bytes += location.length as usize;
-            Read::Started(tier.flash.start_read(location, waker.clone()))
-        });
-        match read {
-            Read::Started(read) => read.is_done(),
-            Read::Ended(_) => true,
-        }
+    /// The read of a value, if it has been started.
+    pub fn get(&self, value: &ColdValue) -> Option<&PendingRead> {
+        self.reads.get(&value.stub.location).map(|read| &read.pending)
     }
 
-    /// The length of all records.
+    /// Starts to read a value, unless that has happened already. The waker that has started a read is woken at its end.
+    pub fn start(&mut self, value: &ColdValue, is_ahead: bool, waker: &Waker) -> &PendingRead {
+        let location = value.stub.location;
+        let earlier_reads = self.reads.len();
+        let read = self.reads.entry(location).or_insert_with(|| {
+            let bytes = value.read_bytes();
+            self.bytes += bytes;
+            Read { pending: value.tier.flash.start_read(location, earlier_reads, waker), bytes, is_ahead }
+        });
+        read.is_ahead &= is_ahead;
+        &read.pending
+    }
+
+    /// Drops the reads of the present request.
+    pub fn end_request(&mut self) {
+        self.reads.retain(|_, read| read.is_ahead);
+        self.bytes = self.reads.values().map(|read| read.bytes).sum();
+    }
+
+    /// The memory of all reads, including the records that have not arrived yet.
     pub fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// Waits for a record; `None` if its read was not started.
-    pub(crate) fn wait(&mut self, location: Location) -> Option<Result<Vec<u8>, ReadError>> {
-        let result = match self.reads.remove(&location)? {
-            Read::Started(read) => read.wait(),
-            Read::Ended(result) => result,
-        };
-        self.reads.insert(location, Read::Ended(result.clone()));
-        Some(result)
     }
 }

@@ -6,19 +6,28 @@
 
 use std::sync::Arc;
 
-use super::stub::{ColdValue, CompressedHead, Stub, as_stub};
+use super::stub::{ColdValue, Stub, as_stub};
 use crate::compression::snapshot::Dictionaries;
+use crate::compression::values::Head;
 use crate::entry::INLINE_KEY_MAX;
 use crate::keyspace::Keyspace;
 use larder_flash::Rebase;
 
 /// The auxiliary field with the checkpoint.
-const CHECKPOINT_FIELD: &str = "larder-flash";
+pub const CHECKPOINT_FIELD: &str = "larder-flash";
 
 impl Keyspace {
     /// Whether the tier is closed, so that a snapshot has stubs and reads no values.
     pub fn is_flash_closed(&self) -> bool {
         self.flash.get().is_some_and(|tier| tier.checkpoint.get().is_some())
+    }
+
+    /// Whether the stubs of a restart file with this checkpoint can be loaded.
+    pub fn can_resume_flash(&self, checkpoint: &[u8]) -> bool {
+        self.flash
+            .get()
+            .zip(str::from_utf8(checkpoint).ok())
+            .is_some_and(|(tier, text)| tier.flash.matches(text))
     }
 
     /// The name and value of the auxiliary field that the stubs of a closed tier need.
@@ -65,9 +74,9 @@ impl StubLoader {
         if let Some(compressed) = stub.compressed {
             let dictionary = dictionaries.get(compressed.dictionary).cloned();
             let dictionary = dictionary.ok_or("on the flash tier without their dictionary")?;
-            value.stub.compressed = Some(CompressedHead { dictionary: dictionary.number, ..compressed });
+            value.stub.compressed = Some(Head { dictionary: dictionary.number, ..compressed });
             value.dictionary = Some(dictionary);
         }
-        Ok(value)
+        Ok(ColdValue { stub: value.stub_across_restart(), ..value })
     }
 }

@@ -1,88 +1,103 @@
-//! The payload of an entry whose string is on the disk, and the stubs of one database in one shard.
+//! The payload of an entry whose value has a record on the disk, and the stubs of one database in one shard.
 //!
 //! A stub has the kind of a compressed entry. It begins like the [head of a compressed value](crate::compression::values),
 //! and sets a bit that no such head has. All numbers are little-endian.
 //!
 //! ```text
-//! 0–2    head: plain length and number of its dictionary, if compressed · 0 (2 bits) · is compressed · 1
-//! 3–5    length of the record
-//! 6–12   its position
-//! 13–20  its hash
+//! 0–2    the head of the value, if it is compressed (22 bits) · is compressed · 1
+//! 3–6    length of the record
+//! 7–13   its position
+//! 14–21  its hash
 //! ```
-//! The record is the string itself, or its compressed content. Shutdown snapshots have this format, too.
+//! The record is the string itself, or the compressed content of a string or hash. Restart files have this format, too.
+//!
+//! A promoted value is in an object. Its payload is the stub, with the usual reference to that object in place of the first bytes.
+//! So the entry keeps its cell and remembers its record, and any write of a new value forgets it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Waker;
+
+use bytes::Bytes;
 
 use super::tier::{StubTotals, Tier};
 use crate::compression::codec::Dictionary;
-use crate::compression::values::{CompressedValues, Head, Share, Totals};
-use crate::entry::{self, EntryKind, HEADER_BYTES};
+use crate::compression::values::{self, CompressedValues, DetachedValue, Head, Share, Totals};
+use crate::entry::{self, EntryKind};
+use crate::memory::arena::{Arena, Handle};
+use crate::value::Value;
 use larder_flash::{Location, PendingRead, ReadError};
 
 /// Length of the payload.
-pub(crate) const STUB_BYTES: usize = 21;
+pub(crate) const STUB_BYTES: usize = 22;
 /// Bits of the last byte of the head.
 const IS_COMPRESSED: u8 = 1 << 6;
 const IS_STUB: u8 = 1 << 7;
-/// Estimated bytes of an entry in the indexes.
-const INDEX_BYTES: usize = 8;
-
-/// The head of a compressed record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CompressedHead {
-    pub(crate) plain_bytes: u32,
-    pub(crate) dictionary: u8,
-}
+/// The memory of a read beside its record.
+const READ_OVERHEAD_BYTES: usize = 512;
 
 /// The contents of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stub {
     pub(crate) location: Location,
     /// `None` if the record is the string itself.
-    pub(crate) compressed: Option<CompressedHead>,
+    pub(crate) compressed: Option<Head>,
 }
 
 impl Stub {
     pub(crate) fn encode(self) -> [u8; STUB_BYTES] {
         let mut payload = [0; STUB_BYTES];
-        if let Some(CompressedHead { plain_bytes, dictionary }) = self.compressed {
-            let head =
-                Head { plain_bytes: plain_bytes as usize, dictionary, is_object: false, is_hash: false };
+        if let Some(head) = self.compressed {
             payload[..3].copy_from_slice(&head.encode());
             payload[2] |= IS_COMPRESSED;
         }
         payload[2] |= IS_STUB;
-        payload[3..6].copy_from_slice(&self.location.length.to_le_bytes()[..3]);
-        payload[6..13].copy_from_slice(&self.location.position.to_le_bytes()[..7]);
-        payload[13..].copy_from_slice(&self.location.hash.to_le_bytes());
+        payload[3..7].copy_from_slice(&self.location.length.to_le_bytes());
+        payload[7..14].copy_from_slice(&self.location.position.to_le_bytes()[..7]);
+        payload[14..].copy_from_slice(&self.location.hash.to_le_bytes());
         payload
     }
 
     pub(crate) fn decode(payload: &[u8; STUB_BYTES]) -> Self {
-        let (head, _) = Head::decode(payload);
-        let compressed = CompressedHead { plain_bytes: head.plain_bytes as u32, dictionary: head.dictionary };
+        let head = Head { is_object: false, ..Head::decode(payload).0 };
         let location = Location {
-            length: number(&payload[3..6]) as u32,
-            position: number(&payload[6..13]),
-            hash: number(&payload[13..]),
+            length: number(&payload[3..7]) as u32,
+            position: number(&payload[7..14]),
+            hash: number(&payload[14..]),
         };
-        Self { location, compressed: (payload[2] & IS_COMPRESSED != 0).then_some(compressed) }
+        Self { location, compressed: (payload[2] & IS_COMPRESSED != 0).then_some(head) }
     }
 
-    fn plain_bytes(self) -> usize {
-        self.compressed.map_or(self.location.length, |compressed| compressed.plain_bytes) as usize
+    /// The kind and payload of the entry once its record is in the object with this number.
+    pub(crate) fn encode_promoted(self, object: u32) -> (EntryKind, [u8; STUB_BYTES]) {
+        let mut payload = self.encode();
+        let Some(head) = self.compressed else {
+            payload[..4].copy_from_slice(&object.to_le_bytes());
+            return (EntryKind::Object, payload);
+        };
+        payload[..3].copy_from_slice(&Head { is_object: true, ..head }.encode());
+        payload[3..7].copy_from_slice(&object.to_le_bytes());
+        (EntryKind::Compressed, payload)
     }
 
-    /// The part of its database's stubs that this one is, with a key of this length.
-    pub(crate) fn share(self, key_bytes: usize) -> StubShare {
+    /// The part of its database's stubs that this one is.
+    pub(crate) fn share(self) -> StubShare {
         StubShare {
             record_bytes: self.location.length,
-            key_bytes: key_bytes as u8,
-            dictionary: self.compressed.map(|compressed| compressed.dictionary),
+            plain_bytes: self.compressed.map_or(self.location.length, |head| head.plain_bytes as u32),
+            dictionary: self.compressed.map(|head| head.dictionary),
         }
     }
+}
+
+/// The record from which an entry's value of `stored_bytes` was promoted, unless the value has changed since.
+pub(crate) fn remembered_record(cell: &[u8], stored_bytes: usize) -> Option<Location> {
+    let payload: &[u8; STUB_BYTES] = entry::payload(cell).try_into().ok()?;
+    let is_promoted = match entry::kind(cell) {
+        EntryKind::Object => !entry::is_raw(cell),
+        EntryKind::Compressed => values::object_number(payload).is_some(),
+        EntryKind::Inline | EntryKind::Packed => false,
+    };
+    is_promoted.then(|| Location { length: stored_bytes as u32, ..Stub::decode(payload).location })
 }
 
 /// Reads a number of up to eight bytes.
@@ -105,7 +120,7 @@ pub(crate) fn is_stub(cell: &[u8]) -> bool {
     entry::kind(cell) == EntryKind::Compressed && as_stub(entry::payload(cell)).is_some()
 }
 
-/// A string on the disk, as the store has it.
+/// A value on the disk, as the store has it.
 #[derive(Clone, Copy, Debug)]
 pub struct Cold<'a> {
     pub(crate) payload: &'a [u8; STUB_BYTES],
@@ -118,13 +133,19 @@ impl Cold<'_> {
         Stub::decode(self.payload)
     }
 
-    /// The length of the string.
+    /// The length of the string, or of the flat hash.
     pub fn plain_bytes(self) -> usize {
-        self.stub().plain_bytes()
+        self.stub().share().plain_bytes as usize
     }
 
-    /// A handle by which the string can be read after the shard's lock is released, until the file overwrites it.
-    pub(crate) fn detach(self) -> ColdValue {
+    /// Whether it is a hash, and no string.
+    #[inline]
+    pub fn is_hash(self) -> bool {
+        Head::decode(self.payload).0.is_hash
+    }
+
+    /// A handle by which the value can be read after the shard's lock is released, until the file overwrites it.
+    pub fn detach(self) -> ColdValue {
         let stub = self.stub();
         let dictionary = stub.compressed.map(|compressed| {
             let held = self.stubs.dictionaries.dictionary(compressed.dictionary);
@@ -133,19 +154,9 @@ impl Cold<'_> {
         let tier = Arc::clone(self.stubs.tier.as_ref().expect("only a database with a tier has stubs"));
         ColdValue { stub, dictionary, tier }
     }
-
-    /// Waits for the disk, and appends the string. If it cannot be read, this appends nothing and returns false.
-    ///
-    /// The caller holds a lock, so this is only for values that no [reads](super::reads) could fetch before.
-    #[cold]
-    pub fn read_into(self, out: &mut Vec<u8>) -> bool {
-        let value = self.detach();
-        value.tier.blocking_reads.fetch_add(1, Ordering::Relaxed);
-        value.read().map(|plain| out.extend_from_slice(&plain)).is_ok()
-    }
 }
 
-/// A string on the disk, apart from any entry.
+/// A value on the disk, apart from any entry.
 #[derive(Clone, Debug)]
 pub struct ColdValue {
     pub(crate) stub: Stub,
@@ -155,22 +166,35 @@ pub struct ColdValue {
 }
 
 impl ColdValue {
-    /// Starts to read the record, for a thread that will wait for it.
-    pub(crate) fn start_read(&self) -> PendingRead {
-        self.tier.flash.start_read(self.stub.location, Waker::noop().clone())
+    /// The memory that its read takes.
+    pub fn read_bytes(&self) -> usize {
+        self.stub.location.length as usize + READ_OVERHEAD_BYTES
     }
 
-    /// Waits for the string.
-    pub(crate) fn read(&self) -> Result<Vec<u8>, ReadError> {
+    /// Starts to read the record, for a thread that will wait for it.
+    pub fn start_read(&self) -> PendingRead {
+        self.tier.flash.start_read(self.stub.location, 0, Waker::noop())
+    }
+
+    /// Waits for the plain value.
+    pub(crate) fn read(&self) -> Result<Value, ReadError> {
         self.plain(self.start_read().wait()?)
     }
 
-    /// The string that its record has.
-    pub(crate) fn plain(&self, record: Vec<u8>) -> Result<Vec<u8>, ReadError> {
-        let Some(dictionary) = &self.dictionary else { return Ok(record) };
-        let mut plain = Vec::new();
-        let is_intact = dictionary.expand(&record, self.stub.plain_bytes(), &mut plain);
-        if is_intact { Ok(plain) } else { Err(ReadError::Damaged) }
+    /// The plain value that its record has.
+    pub(crate) fn plain(&self, record: Bytes) -> Result<Value, ReadError> {
+        let Some((head, dictionary)) = self.stub.compressed.zip(self.dictionary.as_ref()) else {
+            return Ok(Value::Str(record));
+        };
+        DetachedValue { head, content: &record, dictionary }.expand().ok_or(ReadError::Damaged)
+    }
+
+    /// Converts the stub to or from that of a restart file. There its hash also covers the dictionary, because another
+    /// dictionary would expand the record to other bytes.
+    pub(crate) fn stub_across_restart(&self) -> Stub {
+        let mut stub = self.stub;
+        stub.location.hash ^= self.dictionary.as_ref().map_or(0, |dictionary| dictionary.checksum);
+        stub
     }
 }
 
@@ -178,24 +202,47 @@ impl ColdValue {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StubShare {
     record_bytes: u32,
-    key_bytes: u8,
+    plain_bytes: u32,
     dictionary: Option<u8>,
 }
 
 impl StubShare {
     fn totals(self) -> StubTotals {
-        let memory_bytes = (HEADER_BYTES + usize::from(self.key_bytes) + STUB_BYTES + INDEX_BYTES) as u64;
-        StubTotals { values: 1, record_bytes: u64::from(self.record_bytes), memory_bytes }
+        StubTotals {
+            values: 1,
+            record_bytes: u64::from(self.record_bytes),
+            plain_bytes: u64::from(self.plain_bytes),
+        }
     }
 }
 
-/// The progress of a [scan](super::scan).
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ScanCursor {
-    pub(super) slab: usize,
-    pub(super) cell: usize,
-    /// The ring's floor when the scan began.
-    pub(super) floor: u64,
+/// A place in a walk through an arena.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Position {
+    slab: usize,
+    cell: usize,
+}
+
+impl Position {
+    /// Passes the next entry of its slab, or else goes to the next slab.
+    pub(super) fn step(&mut self, arena: &Arena) -> Option<Handle> {
+        let next =
+            if self.slab < arena.slab_count() { arena.used_cells(self.slab, self.cell).next() } else { None };
+        match next {
+            Some(handle) => self.cell = handle.cell() + 1,
+            None => *self = Self { slab: self.slab + 1, cell: 0 },
+        }
+        next
+    }
+
+    /// Returns to the start if the walk is complete. Returns whether it was.
+    pub(super) fn wrap(&mut self, arena: &Arena) -> bool {
+        let is_complete = self.slab >= arena.slab_count();
+        if is_complete {
+            *self = Self::default();
+        }
+        is_complete
+    }
 }
 
 /// The stubs of one database in one shard.
@@ -207,20 +254,24 @@ pub(crate) struct Stubs {
     pub(crate) totals: StubTotals,
     /// The policy or the rules may protect the key of a stub, so the next scan must promote its value.
     pub(crate) has_protected: bool,
-    pub(super) cursor: Option<ScanCursor>,
-    /// The floor of the last complete scan.
+    /// The place of the [hand](super::hand), and the first lap that it has not completed here.
+    pub(super) hand: Position,
+    pub(super) next_lap: u64,
+    /// The place of the [scan](super::scan), if one is under way.
+    pub(super) scan: Option<Position>,
+    /// The ring's floor when the last scan began.
     pub(super) scanned_floor: u64,
     /// The keys whose values the scan is reading.
     pub(super) promotions: Vec<(Box<[u8]>, PendingRead)>,
 }
 
 impl Stubs {
-    /// Counts a new stub, with a key of this length.
-    pub(crate) fn add(&mut self, value: &ColdValue, key_bytes: usize) -> StubShare {
+    /// Counts a new stub.
+    pub(crate) fn add(&mut self, value: &ColdValue) -> StubShare {
         if let Some(dictionary) = &value.dictionary {
             self.dictionaries.add(dictionary, Totals::default());
         }
-        let share = value.stub.share(key_bytes);
+        let share = value.stub.share();
         self.totals.add(share.totals());
         share
     }
@@ -248,13 +299,15 @@ impl Stubs {
 
 #[cfg(test)]
 mod tests {
-    use super::{CompressedHead, Location, Stub, as_stub};
+    use super::{Location, Stub, as_stub};
     use crate::compression::values::{self, Head};
 
     #[test]
     fn stubs_round_trip_and_differ_from_compressed_values() {
         let location = Location { position: (1 << 56) - 1, length: 1 << 20, hash: u64::MAX - 1 };
-        for compressed in [None, Some(CompressedHead { plain_bytes: (1 << 17) - 1, dictionary: 7 })] {
+        for compressed in
+            [None, Some(Head { plain_bytes: (1 << 17) - 1, dictionary: 7, is_object: false, is_hash: true })]
+        {
             let stub = Stub { location, compressed };
             let mut payload = stub.encode();
             assert_eq!(as_stub(&payload).map(Stub::decode), Some(stub));

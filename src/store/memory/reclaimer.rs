@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::flash::tier::Tier;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::rounds::VictimSearch;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory, UNPUBLISHED_BYTES_MAX};
@@ -113,7 +114,7 @@ impl<'a> Reclaimer<'a> {
         if due_bytes <= 0 || !keyspace.evicts() || keyspace.needs_training(0) {
             return false;
         }
-        let goal = keyspace.ledger.data_bytes() - due_bytes.min(keyspace.spillable_bytes());
+        let goal = keyspace.ledger.data_bytes() - due_bytes;
         let freed = self.down_to(goal, 0, |victim| self.try_lock(victim));
         freed.map(|bytes| keyspace.ledger.record_drained(bytes)).is_ok()
     }
@@ -152,7 +153,9 @@ impl<'a> Reclaimer<'a> {
         if !keyspace.evicts() {
             return without_victim();
         }
-        let mut search = VictimSearch::new(keyspace, self.fuller_shard());
+        let tier = keyspace.flash.get();
+        let first_shard = self.fuller_shard();
+        let mut search = VictimSearch::new(keyspace, first_shard);
         let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
         let mut freed = 0;
         for slices_left in (0..slices).rev() {
@@ -160,17 +163,40 @@ impl<'a> Reclaimer<'a> {
             if bytes <= 0 {
                 break;
             }
+            if let Some(tier) = tier {
+                if !self.keep_pace(tier, wanted_bytes) {
+                    break;
+                }
+                if let Some(bytes) = tier.spill_slice(keyspace, first_shard, bytes + batch_bytes, &lock) {
+                    freed += bytes;
+                    continue;
+                }
+            }
             match search.run_slice(bytes + batch_bytes, slices_left == 0, &lock) {
-                Some(bytes) => freed += bytes,
+                Some(bytes) => {
+                    freed += bytes;
+                    if let Some(tier) = tier {
+                        tier.count_evicted(bytes);
+                    }
+                }
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
                 None if search.has_skipped_shards() => break,
-                None if keyspace.evict_stubs(shard, (bytes + batch_bytes) as usize, &lock) => {
-                    search = VictimSearch::new(keyspace, shard);
-                }
                 None => return without_victim(),
             }
         }
         Ok(freed)
+    }
+
+    /// Returns whether the disk can take more. If it is behind, a taker that fits into the overdraft goes on without a victim,
+    /// and any other one waits here.
+    #[inline(never)]
+    fn keep_pace(self, tier: &Tier, wanted_bytes: usize) -> bool {
+        let budget = self.keyspace.ledger.budget();
+        if wanted_bytes == 0 || budget.data + signed(wanted_bytes) <= budget.data_max() {
+            return !tier.flash.is_behind(None);
+        }
+        tier.flash.wait_for_buffer();
+        true
     }
 
     /// The writer's shard, or a random other one if that has fewer free cells. Eviction begins there. So the free cells stay

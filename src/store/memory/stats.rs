@@ -5,8 +5,6 @@
 pub struct RemovalStats {
     pub expired: u64,
     pub evicted: u64,
-    /// Strings that went to the flash tier in place of their eviction.
-    pub spilled: u64,
     /// Hash fields removed by their own expiration.
     pub expired_fields: u64,
 }
@@ -26,7 +24,6 @@ impl std::ops::Add for RemovalStats {
         Self {
             expired: self.expired + other.expired,
             evicted: self.evicted + other.evicted,
-            spilled: self.spilled + other.spilled,
             expired_fields: self.expired_fields + other.expired_fields,
         }
     }
@@ -39,7 +36,6 @@ impl std::ops::Sub for RemovalStats {
         Self {
             expired: self.expired.saturating_sub(other.expired),
             evicted: self.evicted.saturating_sub(other.evicted),
-            spilled: self.spilled.saturating_sub(other.spilled),
             expired_fields: self.expired_fields.saturating_sub(other.expired_fields),
         }
     }

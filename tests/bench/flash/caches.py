@@ -8,7 +8,7 @@ import struct
 import subprocess
 import time
 
-from harness import Client, Server, encode, reserve_port
+from harness import Client, Server, reserve_port
 
 MB = 1 << 20
 KEY, KEY_BYTES = b"key:%016d", 20
@@ -30,7 +30,7 @@ def pool():
 
 
 def value_of(number, size):
-    """No two keys have the same value, because Larder would write it only once."""
+    """No two keys have the same value."""
     start = number * POOL_STRIDE % POOL_BYTES
     return pool()[start : start + size]
 
@@ -93,10 +93,6 @@ class Larder(Cache):
 
     def settle(self):
         time.sleep(STATISTICS_DELAY_S)
-
-    def set_budget(self, daily_bytes):
-        self.client.socket.sendall(encode("CONFIG", "SET", "flash-daily-writes", daily_bytes))
-        self.expect(b"+OK\r\n")
 
     def write(self, numbers, size):
         self.client.socket.sendall(b"".join([self.SET % (number, size, value_of(number, size)) for number in numbers]))

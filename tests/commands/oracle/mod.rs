@@ -16,6 +16,7 @@ mod introspection;
 mod scripts;
 use crate::support::client::Client;
 use crate::support::compression;
+use crate::support::documents::count;
 use crate::support::flash;
 use crate::support::frame::Frame;
 use crate::support::line;
@@ -330,6 +331,15 @@ fn compare_with_flags(family: &'static Family, resp3: bool, flags: &[&str]) {
         let mut run = Run { ours: &ours, theirs: &theirs, resp3, history: VecDeque::new() };
         mismatches.extend(run.sequence(&mut command_generator).err());
     }
+    if flags.contains(&"--debug-spill-all") {
+        let [disk, buffers] =
+            ["flash_disk_reads", "flash_buffer_reads"].map(|field| count(&mut ours.connect(), field));
+        assert!(
+            disk > commands / 50 && buffers == 0,
+            "{}: {disk} reads of the disk, {buffers} of the buffers",
+            family.name
+        );
+    }
     let shown = mismatches.len().min(MISMATCHES_SHOWN);
     assert!(
         mismatches.is_empty(),
@@ -454,10 +464,15 @@ fn replies_match_redis_if_every_string_is_compressed() {
 }
 
 #[test]
-fn replies_match_redis_if_every_string_is_on_the_flash_tier() {
+fn replies_match_redis_if_every_string_and_hash_is_on_the_flash_tier() {
     for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS] {
         compare_with_flags(family, false, &[flash::SPILL_ALL, flash::OWN_DIR].concat());
     }
+    compare_with_flags(
+        &families::HASHES,
+        false,
+        &[flash::SPILL_ALL, flash::OWN_DIR, &compression::ALWAYS].concat(),
+    );
 }
 
 #[test]

@@ -19,9 +19,7 @@ fn a_cold_get_takes_one_read() {
     for (field, expected) in [("flash_disk_reads", 1), ("flash_hits", 1), ("flash_blocking_reads", 0)] {
         assert_eq!(count(&mut client, field), expected, "{field}");
     }
-    // The value has returned to the disk. It needs a new record only if its old one lies in the older half.
-    let reused = count(&mut client, "flash_reused_values");
-    assert_eq!(count(&mut client, "flash_spilled_values") + reused, spilled + 1);
+    assert_eq!(count(&mut client, "flash_spilled_values"), spilled);
 }
 
 #[test]
@@ -44,7 +42,6 @@ fn commands_that_need_no_value_read_nothing() {
         r#"
         EXISTS key:0 key:1      => 2
         TYPE key:0              => string
-        OBJECT ENCODING key:0   => "raw"
         TOUCH key:0             => 1
         EXPIRE key:0 1000       => 1
         PERSIST key:0           => 1
@@ -103,13 +100,33 @@ fn a_pipeline_keeps_its_order_and_sees_its_own_writes() {
 }
 
 #[test]
-fn undeclared_keys_are_read_under_the_locks() {
+fn only_a_script_that_has_written_waits_with_its_locks() {
     let disk = Disk::new();
     let (_server, mut client) = disk.with_cold_keys(&[]);
     assert_eq!(client.cmd(&["EVAL", "return redis.call('GET', 'key:1')", "0"]), bulk(1));
     client.check("RPUSH numbers 3 2", "2");
     assert_eq!(client.line("SORT numbers GET key:*").items(), [bulk(2), bulk(3)]);
-    assert!(count(&mut client, "flash_blocking_reads") >= 2);
+    client.check_all("MSET weight:2 2 weight:3 1 => OK\nRPUSH numbers 3 3 3 3 => 6");
+    assert_eq!(client.line("SORT numbers BY weight:* GET key:* LIMIT 0 2").items(), [bulk(3), bulk(3)]);
+    client.check_all("SELECT 1 => OK\nMULTI => OK\nSELECT 0 => QUEUED\nGET key:4 => QUEUED");
+    assert_eq!(client.line("EXEC").items()[1], bulk(4));
+    assert_eq!((count(&mut client, "flash_disk_reads"), count(&mut client, "flash_blocking_reads")), (6, 0));
+    let script = "return {redis.call('RPUSH', 'runs', 1), redis.call('GET', 'key:1')}";
+    assert_eq!(client.cmd(&["EVAL", script, "0"]).items(), [Frame::Integer(1), bulk(1)]);
+    assert_eq!(count(&mut client, "flash_blocking_reads"), 1);
+}
+
+#[test]
+fn a_client_that_waits_for_a_fill_gets_it_from_the_disk() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&[]);
+    let token = client.line("GETLEASE new LEASE 60000").items()[2].text();
+    let mut waiting = server.connect();
+    waiting.send_line("GETLEASE new WAIT 60000");
+    wait_until("the client waits", || count(&mut client, "blocked_clients") == 1);
+    assert_eq!(client.cmd(&["SET", "new", &value(1), "LEASE", &token]).text(), "OK");
+    assert_eq!(waiting.reply().items()[1], bulk(1));
+    assert_eq!(count(&mut client, "flash_blocking_reads") + count(&mut client, "fill_wait_timeouts"), 0);
 }
 
 #[test]

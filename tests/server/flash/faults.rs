@@ -1,9 +1,9 @@
-//! Disks that fail, stall or return other bytes. Each failure is an eviction.
+//! Disks that fail, stall or return other bytes. A record that cannot be read costs its key, and no other.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 
-use super::{Disk, EAGER, KEYS, VALUE_BYTES, fill_buffer, health, keys, value, verify, write};
+use super::{Disk, EAGER, KEYS, VALUE_BYTES, fill_buffer, health, keys, value, verify, write, write_out};
 use crate::support::client::Client;
 use crate::support::documents::{count, info};
 use crate::support::frame::Frame;
@@ -26,7 +26,7 @@ fn wait_until_reading(client: &mut Client) {
 #[test]
 fn a_flipped_bit_costs_its_key() {
     let disk = Disk::new();
-    let (_server, mut client) = disk.with_cold_keys(&[]);
+    let (server, mut client) = disk.with_cold_keys(&[]);
     let file = open(&disk);
     for number in [3, 40, 77] {
         let offset = (HEADER_BYTES + number * VALUE_BYTES + number) as u64;
@@ -35,6 +35,16 @@ fn a_flipped_bit_costs_its_key() {
         file.write_all_at(&[byte[0] ^ 1], offset).expect("a write");
     }
     file.sync_all().expect("a sync");
+    let mut readers: Vec<Client> = (0..50).map(|_| server.connect()).collect();
+    // The requests arrive together, so all of them read the record.
+    client.send_line("DEBUG SLEEP 0.1");
+    for reader in &mut readers {
+        reader.send_line("GET key:40");
+    }
+    client.expect("OK");
+    for reader in &mut readers {
+        reader.expect("nil");
+    }
     // The edit begins with a missing key.
     client.check_all("APPEND key:3 new => 3\nGETDEL key:3 => \"new\"");
     assert_eq!((verify(&mut client, "key:", 0..KEYS), keys(&mut client)), (KEYS - 3, KEYS - 3));
@@ -82,7 +92,7 @@ fn an_unreadable_value_is_an_eviction_for_fill_leases_watchers_and_tracking_clie
 }
 
 #[test]
-fn repeated_errors_turn_the_tier_off_and_cost_no_pinned_key() {
+fn repeated_errors_cost_only_the_keys_that_were_read() {
     let disk = Disk::new();
     let (mut server, mut client) = disk.with_cold_keys(&["--prefix-rule", "pinned: EVICT no"]);
     write(&mut client, "pinned:", 0..10);
@@ -90,9 +100,9 @@ fn repeated_errors_turn_the_tier_off_and_cost_no_pinned_key() {
     client.check_all("GET key:0 => nil\nEXISTS key:0 => 0");
     assert_eq!(health(&mut client, "health_status"), "degraded");
     assert_eq!(verify(&mut client, "key:", 0..KEYS / 2), 0);
-    assert_eq!(info(&mut client, "flash_state"), "off");
-    assert!(health(&mut client, "health_reason").contains("flash disk of the server is off"));
-    wait_until("all stubs are evicted", || keys(&mut client) == 10);
+    assert_eq!(info(&mut client, "flash_state"), "failing");
+    client.check("DEBUG FLASH-FAULT NONE", "OK");
+    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS / 2);
 
     write(&mut client, "later:", 0..10);
     assert!(server.terminate().success(), "{}", server.output());
@@ -101,14 +111,17 @@ fn repeated_errors_turn_the_tier_off_and_cost_no_pinned_key() {
 }
 
 #[test]
-fn a_full_disk_costs_the_values_that_were_not_written() {
+fn the_writes_to_a_full_disk_are_repeated() {
     let disk = Disk::new();
     let (_server, mut client) = disk.with_cold_keys(&[]);
     client.check("DEBUG FLASH-FAULT FULL", "OK");
-    write(&mut client, "lost:", 1000..1002);
+    write(&mut client, "late:", 1000..1002);
     fill_buffer(&mut client);
     wait_until("the write has failed", || count(&mut client, "flash_write_errors") > 0);
-    assert_eq!(verify(&mut client, "lost:", 1000..1002), 0);
+    assert_eq!(verify(&mut client, "late:", 1000..1002), 2);
+    client.check("DEBUG FLASH-FAULT NONE", "OK");
+    write_out(&mut client);
+    assert_eq!(verify(&mut client, "late:", 1000..1002), 2);
     assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
 }
 

@@ -1,15 +1,16 @@
 //! Full caches: the values that go to the disk, the keys that stay in memory, and the bounds of the tier.
 
-use super::{Disk, KEYS, VALUE_BYTES, keys, value, verify, write};
+use super::{Disk, KEYS, VALUE_BYTES, health, keys, value, verify, write};
 use crate::support::client::{Client, encode};
-use crate::support::documents::{count, info};
-use crate::support::server::{Server, wait_until};
+use crate::support::documents::{count, info, noise};
+use crate::support::invalidated_pages::{Flood, Site};
+use crate::support::server::{Server, steady, wait_until};
 
 const LIMIT_BYTES: usize = 2 << 20;
 const FILE_BYTES: usize = 8 << 20;
 pub(super) const SMALL: &[&str] =
     &["--maxmemory", "2mb", "--flash-size", "8mb", "--flash-daily-writes", "1gb", "--threads", "2"];
-/// Keys between two looks at the disk's progress. The write buffers hold three times as many.
+/// Keys between two looks at the progress.
 const STEP: usize = 30;
 /// Keys that need about three times the memory of a [`SMALL`] server, and fit with its file.
 pub(super) const LOADED_KEYS: usize = 3000;
@@ -21,7 +22,7 @@ pub(super) fn save_whole_values(disk: &Disk) {
     client.check("SAVE", "OK");
 }
 
-/// Writes keys from number 0 on, at the pace of the disk, until the server has spilled `bytes`. Returns their number.
+/// Writes keys from number 0 on, until the server has spilled `bytes`. Returns their number.
 pub(super) fn fill(client: &mut Client, bytes: usize) -> usize {
     let mut written = 0;
     loop {
@@ -32,9 +33,6 @@ pub(super) fn fill(client: &mut Client, bytes: usize) -> usize {
             return written;
         }
         assert!(written * VALUE_BYTES < 4 * (bytes + LIMIT_BYTES), "only {spilled_bytes} bytes are spilled");
-        wait_until("the disk keeps up", || {
-            count(client, "flash_written_bytes") + (32 << 10) >= spilled_bytes
-        });
     }
 }
 
@@ -53,20 +51,20 @@ fn a_full_cache_fills_its_file_and_drops_the_oldest_values() {
         keys(&mut client) + count(&mut client, "evicted_keys") == written + 50
     });
     assert!(count(&mut client, "used_memory") < 2 * LIMIT_BYTES);
-    // Each read displaces another value, which moves the ring on. So the newest keys come first.
-    let newest = written - 2 * LIMIT_BYTES / VALUE_BYTES..written;
-    let missing = newest.len() - verify(&mut client, "key:", newest);
-    assert!(missing <= count(&mut client, "flash_refused_values"), "{missing} keys are missing");
+    let held = keys(&mut client) - 50;
+    // The reads spill the values that were only in memory, which moves the ring by as much.
+    assert!(verify(&mut client, "key:", 0..written) > held - LIMIT_BYTES / VALUE_BYTES);
+    assert_eq!(count(&mut client, "flash_refused_values"), 0);
     assert_eq!(verify(&mut client, "pinned:", 0..50), 50);
     assert_eq!(count(&mut client, "flash_unreadable_values"), 0);
 }
 
 #[test]
-fn the_threads_of_a_load_wait_for_the_disk_in_turn() {
+fn the_threads_of_a_load_wait_for_the_disk() {
     let disk = Disk::new();
     save_whole_values(&disk);
     let (server, mut client) = disk.start(&["--maxmemory", "2mb", "--flash-size", "8mb", "--threads", "4"]);
-    assert!(keys(&mut client) * 100 >= LOADED_KEYS * 99, "{}", server.output());
+    assert_eq!(keys(&mut client), LOADED_KEYS, "{}", server.output());
 }
 
 #[test]
@@ -106,12 +104,7 @@ fn each_policy_spills_its_victims() {
         let disk = Disk::new();
         let (_server, mut client) = disk.start(&[SMALL, &["--maxmemory-policy", policy]].concat());
         let written = fill(&mut client, LIMIT_BYTES);
-        assert_eq!(keys(&mut client) + count(&mut client, "evicted_keys"), written, "{policy}");
-        assert_eq!(
-            count(&mut client, "evicted_keys"),
-            count(&mut client, "flash_refused_values"),
-            "{policy}"
-        );
+        assert_eq!(keys(&mut client), written, "{policy}");
     }
 }
 
@@ -136,7 +129,7 @@ fn short_edited_and_expiring_values_are_evicted() {
 }
 
 #[test]
-fn stubs_leave_half_of_the_memory_and_never_cause_a_refusal() {
+fn stubs_never_cause_a_refusal() {
     let disk = Disk::new();
     let flags = ["--maxmemory", "1mb", "--flash-size", "8mb", "--debug-spill-all", "yes"];
     let (_server, mut client) = disk.start(&flags);
@@ -147,11 +140,7 @@ fn stubs_leave_half_of_the_memory_and_never_cause_a_refusal() {
             client.expect("OK");
         }
     }
-    wait_until("the stubs have their share", || {
-        count(&mut client, "flash_values") == keys(&mut client)
-            && count(&mut client, "flash_stub_bytes") <= 1 << 19
-    });
-    assert!(keys(&mut client) > 1000);
+    assert!((1000..8000).contains(&keys(&mut client)));
 }
 
 #[test]
@@ -191,32 +180,120 @@ fn values_return_to_memory_when_their_keys_become_protected() {
 }
 
 #[test]
-fn reads_count_as_the_memory_of_their_client() {
+fn reads_count_as_the_memory_of_their_client_until_it_blocks() {
     let disk = Disk::new();
     let (server, mut client) = disk.with_cold_keys(&[]);
     let mut reader = server.connect();
     let read_bytes = KEYS * VALUE_BYTES;
     client.check("DEBUG FLASH-FAULT STALL", "OK");
-    // GET waits, so the reads of MGET start with its own. The client keeps them during BLPOP, however long that takes.
+    // GET waits, so the reads of MGET start with its own.
     reader.send_raw(&[encode(&["GET", "key:0"]), encode(&["BLPOP", "list", "0"]), mget_of_all()].concat());
     wait_until("the reads count", || largest_client_bytes(&mut client) >= read_bytes);
-    client.check_all("DEBUG FLASH-FAULT NONE => OK\nRPUSH list element => 1");
+    client.check("DEBUG FLASH-FAULT NONE", "OK");
+    wait_until("the reads are released", || largest_client_bytes(&mut client) < read_bytes / 2);
+    client.check("RPUSH list element", "1");
     for _ in 0..3 {
         assert!(!reader.reply().is_error());
     }
-    wait_until("the reads are released", || largest_client_bytes(&mut client) < read_bytes / 2);
 }
 
 #[test]
-fn a_client_with_too_many_reads_is_evicted() {
+fn a_request_with_too_many_reads_gets_an_error() {
     let disk = Disk::new();
-    let (server, mut client) = disk.with_cold_keys(&[]);
-    client.check_all("CONFIG SET maxmemory-clients 150kb => OK\nDEBUG FLASH-FAULT STALL => OK");
-    let mut reader = server.connect();
-    reader.send_raw(&mget_of_all());
-    // Without its eviction, the client would get a short reply after the timeout of the reads.
-    assert!(reader.try_receive().is_err());
-    assert_eq!(count(&mut client, "evicted_clients"), 1);
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    client.check("CONFIG SET maxmemory-clients 150kb", "OK");
+    client.send_raw(&mget_of_all());
+    assert!(client.reply().to_string().contains("flash disk would exceed 'maxmemory-clients'"));
+    assert_eq!(count(&mut client, "flash_disk_reads"), 0);
+    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
+}
+
+#[test]
+fn reads_evict_no_key_and_write_no_value_twice() {
+    const COUNTERS: usize = 500;
+    // The file is three quarters full.
+    for (budget, status) in [("1gb", "ok"), ("1", "degraded")] {
+        let disk = Disk::new();
+        let (_server, mut client) = disk.start(SMALL);
+        client.check(&format!("DEBUG POPULATE {COUNTERS} counter"), "OK");
+        write(&mut client, "key:", 0..LOADED_KEYS);
+        // The last writes may have left values to spill.
+        steady("the spills", || count(&mut client, "flash_spilled_values") as i64);
+        client.check(&format!("CONFIG SET flash-daily-writes {budget}"), "OK");
+        for _ in 0..5 {
+            assert_eq!(verify(&mut client, "key:", 0..LOADED_KEYS), LOADED_KEYS, "{budget}");
+        }
+        assert_eq!(keys(&mut client), LOADED_KEYS + COUNTERS);
+        assert!(count(&mut client, "flash_spilled_values") <= LOADED_KEYS);
+        assert_eq!(health(&mut client, "health_status"), status);
+    }
+}
+
+#[test]
+fn writes_beyond_the_budget_cost_no_key_on_the_disk() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.start(SMALL);
+    write(&mut client, "key:", 0..LOADED_KEYS);
+    client.check("CONFIG SET flash-daily-writes 1", "OK");
+    let spilled = count(&mut client, "flash_spilled_values");
+    write(&mut client, "later:", 0..LOADED_KEYS);
+    assert!(verify(&mut client, "key:", 0..LOADED_KEYS) >= spilled);
+}
+
+#[test]
+fn a_burst_of_writes_evicts_nothing() {
+    for command in [&["SET"][..], &["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1"]] {
+        let disk = Disk::new();
+        let (_server, mut client) =
+            disk.start(&["--maxmemory", "4mb", "--flash-size", "64mb", "--compression", "no"]);
+        let value = noise(0, 50_000);
+        for number in 0..1000 {
+            client.send(&[command, &[&format!("key:{number}"), &value]].concat());
+        }
+        for _ in 0..1000 {
+            client.expect("OK");
+        }
+        assert_eq!(keys(&mut client), 1000);
+    }
+}
+
+#[test]
+fn unread_stubs_give_way_to_short_values() {
+    let [alone, with_tier] = ["0", "32mb"].map(|size| {
+        let disk = Disk::new();
+        let (_server, mut client) = disk.start(&[
+            "--maxmemory",
+            "2mb",
+            "--flash-size",
+            size,
+            "--compression",
+            "no",
+            "--threads",
+            "1",
+        ]);
+        for (prefix, bytes) in [("long", 600), ("short", 100)] {
+            for start in (0..30_000).step_by(100) {
+                let request = |number| encode(&["SET", &format!("{prefix}:{number}"), &noise(number, bytes)]);
+                client.send_raw(&(start..start + 100).flat_map(request).collect::<Vec<_>>());
+                for _ in 0..100 {
+                    client.expect("OK");
+                }
+            }
+        }
+        client.line("KEYS short:*").items().len()
+    });
+    // The write buffers take an eighth of this small memory.
+    assert!(with_tier > alone * 3 / 4, "{with_tier} of {alone}");
+}
+
+#[test]
+fn counters_outlive_their_pages_on_the_disk() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.start(&[SMALL, &["--compression", "no"]].concat());
+    Site::DRUPAL.publish_and_invalidate(&mut client);
+    write(&mut client, "key:", 0..LOADED_KEYS);
+    assert_eq!(count(&mut client, "evicted_keys"), 0);
+    Site::DRUPAL.check_under(Flood::ShortKeys, &mut client);
 }
 
 /// The highest `tot-mem` of CLIENT LIST.

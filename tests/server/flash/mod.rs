@@ -1,7 +1,6 @@
 //! The flash tier of one server, with real processes and a real file.
 //!
-//! A writer never waits for the disk, so a slow machine may cost a full cache some keys. Tests that need certain keys on the disk
-//! therefore use `debug-spill-all`, with less data than the write buffers hold.
+//! Tests that need certain keys on the disk use `debug-spill-all`.
 //!
 //! - `commands`: replies, and the reads that they take
 //! - `crashes`: SIGKILL at random moments

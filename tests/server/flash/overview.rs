@@ -1,5 +1,6 @@
 //! The tier in the overview, in the advice, and in the check of the disk.
 
+use super::memory::SMALL;
 use super::{Disk, EAGER, KEYS, verify, write};
 use crate::support::overview::{overview, overview_when};
 use crate::support::server::wait_until;
@@ -38,4 +39,25 @@ fn the_check_of_the_disk_counts_the_values_only_for_whole_snapshots() {
     let of_shutdown = needed_megabytes(&overview_when(&mut client, "the values are spilled", has_values));
     client.check("SAVE", "OK");
     overview_when(&mut client, "the values count", |seen| needed_megabytes(seen) >= of_shutdown + 1.0);
+}
+
+#[test]
+fn an_idle_tier_says_why() {
+    let long = "x".repeat(2000);
+    for (policy, line, reason) in [
+        ("noeviction", format!("SET # {long}"), "maxmemory-policy"),
+        ("volatile-lru", format!("SET # {long}"), "maxmemory-policy"),
+        ("allkeys-lru", format!("SET # {}", &long[..500]), "less than 512 bytes"),
+        ("allkeys-lru", format!("SET # {long} EX 30"), "expire within a minute"),
+        ("allkeys-lru", format!("RPUSH # {long}"), "collections"),
+    ] {
+        let disk = Disk::new();
+        let (server, mut client) =
+            disk.start(&[SMALL, &["--compression", "no", "--maxmemory-policy", policy]].concat());
+        for number in 0..(3 << 20) / line.len() {
+            client.line(&line.replace('#', &number.to_string()));
+        }
+        overview_when(&mut client, reason, |seen| seen.advice.sentences.concat().contains(reason));
+        assert_eq!(server.output().contains("the flash tier stays idle"), policy == "noeviction");
+    }
 }

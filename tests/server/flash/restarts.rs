@@ -5,7 +5,7 @@ use std::fs;
 use super::memory::{SMALL, fill};
 use super::{Disk, EAGER, KEYS, VALUE_BYTES, keys, verify, write, write_out};
 use crate::config::{larder, served};
-use crate::support::documents::{count, info};
+use crate::support::documents::{Kind, count, info};
 use crate::support::server::{Server, reserve_port, wait_until};
 
 /// The error output of a server that does not start.
@@ -142,6 +142,37 @@ fn stubs_of_an_earlier_run_are_dropped_after_a_crash() {
     let (server, mut client) = disk.start(EAGER);
     assert_eq!((keys(&mut client), verify(&mut client, "pinned:", 0..10)), (10, 10));
     assert!(server.output().contains("was written since"), "{}", server.output());
+}
+
+#[test]
+fn a_crash_after_a_restart_returns_to_the_last_save() {
+    let disk = Disk::new();
+    let (mut server, mut client) = disk.with_cold_keys(&[]);
+    client.check("SAVE", "OK");
+    assert!(server.terminate().success(), "{}", server.output());
+    let (server, mut client) = disk.start(EAGER);
+    write(&mut client, "later:", 0..1);
+    write_out(&mut client);
+    drop(server);
+    let (server, mut client) = disk.start(EAGER);
+    assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS, "{}", server.output());
+}
+
+#[test]
+fn compressed_hashes_on_the_disk_outlast_a_restart_and_a_save() {
+    let flags = [EAGER, &["--debug-compress-all", "yes"]].concat();
+    let disk = Disk::new();
+    let (mut server, mut client) = disk.start(&flags);
+    Kind::Order.write_hashes(&mut client, 0..KEYS);
+    assert!(server.terminate().success(), "{}", server.output());
+    let (server, mut client) = disk.start(&flags);
+    client.check(&format!("TYPE {}", Kind::Order.key(0)), "hash");
+    assert_eq!(Kind::Order.verify_hashes(&mut client, 0..KEYS), KEYS);
+    assert_eq!(count(&mut client, "flash_disk_reads"), KEYS);
+    client.check("SAVE", "OK");
+    drop(server);
+    let (_server, mut client) = disk.start(&["--flash-size", "0"]);
+    assert_eq!(Kind::Order.verify_hashes(&mut client, 0..KEYS), KEYS);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::key_spec::{KeySpec, RO};
+use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::object::encoding_name;
 use larder_base::glob;
@@ -59,6 +60,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     row("object", object, 3, "Shows the encoding and size of a value.")
+        .value_use(ValueUse::Always)
         .keys(&[KeySpec::at(2).flags(RO)])
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Simple)

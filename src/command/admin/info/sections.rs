@@ -212,14 +212,13 @@ pub(super) fn flash(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         None => "ok",
         Some(Trouble::Slow) => "stalled",
         Some(Trouble::Failing(_)) => "failing",
-        Some(Trouble::Off(_)) => "off",
+        Some(Trouble::Spent) => "spent",
     };
     text.field("flash_state", state);
     text.field("flash_direct_io", u8::from(disk.is_direct));
     text.field("flash_size_bytes", disk.size_bytes);
     text.field("flash_used_bytes", stats.stubs.record_bytes);
     text.field("flash_values", stats.stubs.values);
-    text.field("flash_stub_bytes", stats.stubs.memory_bytes);
     text.field("flash_buffer_bytes", stats.buffer_bytes);
     text.field("flash_hits", stats.hits);
     text.field("flash_disk_reads", disk.reads);

@@ -20,8 +20,8 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::compression::CompressedValue;
+use larder_store::db::unpromoted;
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, PlainString, StoredString};
-use larder_store::flash::stub::Cold;
 use larder_store::key::Key;
 use larder_store::memory::size_class::allocated_bytes;
 use larder_store::value::{Value, ValueType};
@@ -118,7 +118,7 @@ fn write_string(reply: &mut Reply, value: StoredString<'_>) {
         StoredString::Inline(bytes) => reply.bulk_inline(bytes),
         StoredString::Shared(bytes) => reply.bulk_stored(bytes.clone()),
         StoredString::Compressed(compressed) => write_compressed(reply, compressed),
-        StoredString::Cold(cold) => write_cold(reply, cold),
+        StoredString::Cold(_) => unpromoted().unwrap_or_else(|| reply.null()),
     }
 }
 
@@ -129,12 +129,6 @@ fn write_compressed(reply: &mut Reply, compressed: CompressedValue<'_>) {
         Some(plain) => reply.bulk(&plain),
         None => reply.bulk_with(compressed.plain_bytes(), |out| compressed.expand_into(out)),
     }
-}
-
-/// Reads a string from the disk into the reply.
-#[cold]
-fn write_cold(reply: &mut Reply, cold: Cold<'_>) {
-    reply.bulk_with(cold.plain_bytes(), |out| cold.read_into(out));
 }
 
 /// Stores a string, counts the change and records it as `event`. As in Redis, a key with an expiration in the past

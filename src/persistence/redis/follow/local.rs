@@ -92,8 +92,6 @@ impl ImportTarget for LocalTarget<'_> {
             }
             let mut last = Vec::new();
             for command in &request.commands {
-                // A value that the flash tier refuses is evicted, which would end the replication.
-                self.hub.keyspace.wait_before_load(command.as_args().total_bytes());
                 last = self.client.run(request.db as usize, command.as_args());
             }
             replies.push(decode_reply(&last).unwrap_or(OwnedFrame::Null));
