@@ -71,9 +71,20 @@ struct Queue {
     head: Option<u64>,
     /// Monotonic time at which a stalled client was last found, if that was recently.
     stalled_ms: Option<u64>,
+    /// No waiter wants less.
+    least_bytes: i64,
 }
 
 impl Queue {
+    /// Records what a ticket waits for, if anything.
+    fn set_wanted(&mut self, number: u64, bytes: Option<i64>) {
+        self.least_bytes = self.least_bytes.min(bytes.unwrap_or(i64::MAX));
+        if let Some(waiter) = self.waiters.get_mut(&number) {
+            waiter.wanted_bytes = bytes;
+            waiter.offered_bytes = 0;
+        }
+    }
+
     /// The waiters in the order in which they are served.
     fn in_order(&mut self) -> impl Iterator<Item = (&u64, &mut Waiter)> {
         let is_reversed = self.stalled_ms.is_some();
@@ -87,6 +98,8 @@ struct Waiter {
     client: Arc<Client>,
     /// `None` once it has been woken, or has got the memory.
     wanted_bytes: Option<i64>,
+    /// The room for which it has been woken, until it asks again. Others would be woken for it in vain.
+    offered_bytes: i64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -118,16 +131,21 @@ impl Admissions {
             return;
         }
         let mut queue = self.queue.lock();
-        let head = queue.head;
-        for (number, waiter) in queue.in_order() {
-            let Some(wanted_bytes) = waiter.wanted_bytes else { continue };
-            if wanted_bytes <= room_bytes {
-                room_bytes -= wanted_bytes;
-            } else if head != Some(*number) {
-                continue;
+        if let Some(head) = queue.head.and_then(|number| queue.waiters.get_mut(&number))
+            && head.wanted_bytes.take().is_some()
+        {
+            head.client.signal(signal::RESUME);
+        }
+        let least_bytes = queue.least_bytes;
+        for (_, waiter) in queue.in_order() {
+            if room_bytes < least_bytes {
+                break;
             }
-            waiter.wanted_bytes = None;
-            waiter.client.signal(signal::RESUME);
+            if let Some(bytes) = waiter.wanted_bytes.take_if(|bytes| *bytes <= room_bytes) {
+                waiter.offered_bytes = bytes;
+                waiter.client.signal(signal::RESUME);
+            }
+            room_bytes -= waiter.offered_bytes;
         }
     }
 }
@@ -137,8 +155,13 @@ impl Ticket {
         let admissions = &hub.process.admissions;
         let mut queue = admissions.queue.lock();
         let number = queue.waiters.last_key_value().map_or(0, |(last, _)| last + 1);
-        queue.head.get_or_insert(number);
-        queue.waiters.insert(number, Waiter { client: Arc::clone(client), wanted_bytes: None });
+        if queue.head.is_none() {
+            queue.head = Some(number);
+            queue.least_bytes = i64::MAX;
+        }
+        queue
+            .waiters
+            .insert(number, Waiter { client: Arc::clone(client), wanted_bytes: None, offered_bytes: 0 });
         admissions.has_waiters.store(true, Relaxed);
         Self {
             hub: Arc::clone(hub),
@@ -212,9 +235,7 @@ impl Ticket {
         self.is_waiting = awaits_training
             || queue.head != Some(self.number)
             || self.spares_keys(&queue, wanted_bytes - empty_bytes);
-        if let Some(waiter) = queue.waiters.get_mut(&self.number) {
-            waiter.wanted_bytes = self.is_waiting.then_some(purpose.needed_room(wanted_bytes));
-        }
+        queue.set_wanted(self.number, self.is_waiting.then_some(purpose.needed_room(wanted_bytes)));
         drop(queue);
         if self.is_waiting {
             return Grant::Later;
@@ -239,9 +260,7 @@ impl Ticket {
             return Grant::Refused;
         }
         self.is_waiting = true;
-        if let Some(waiter) = hub.process.admissions.queue.lock().waiters.get_mut(&self.number) {
-            waiter.wanted_bytes = Some(wanted_bytes);
-        }
+        hub.process.admissions.queue.lock().set_wanted(self.number, Some(wanted_bytes));
         Grant::Later
     }
 }
@@ -284,7 +303,7 @@ impl Hub {
         let config = self.config.load();
         ticket.take_if(|ticket| ticket.has_turn() && !ticket.keeps_turn(&config));
         self.count_client_memory(client, &config);
-        // A client that wants nothing more must not get a new turn, even in a shortage.
+        // The room is negative in a shortage. It counts as 0, so that a client which asks for no more bytes does not queue.
         if !ticket.as_ref().is_some_and(Ticket::has_turn)
             && purpose.needed_room(wanted_bytes) <= self.client_bounds(&config).room.max(0)
         {
