@@ -327,11 +327,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The disk of a flash tier has errors or does not answer, or the tier is off.
+          summary: The disk of a flash tier has errors or does not answer.
           description: >-
             {{ $labels.node }} evicts the keys whose values it cannot read or write, and serves those in memory.
-            `larder status` has the error. Check the disk of flash-dir or dir, and the kernel's log. A tier that is off
-            needs a restart of the server.
+            `larder status` has the error. Check the disk of flash-dir or dir, and the kernel's log. The tier
+            recovers by itself when the disk does.
 
       - alert: LarderEvictionsLowerHitRatio
         expr: >-

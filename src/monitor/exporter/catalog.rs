@@ -148,7 +148,7 @@ catalog! {
             "Values that were written to the flash tier in place of an eviction."
             |now| now.flash.disk.spilled_values;
         Counter "larder_flash_refused_values_total" []
-            "Values that were evicted because the flash disk was too slow, its budget was spent, or the tier was off."
+            "Values that were evicted because the flash disk had failed, or its budget was spent."
             |now| now.flash.disk.refused_values;
         Counter "larder_flash_written_bytes_total" []
             "Bytes written to the flash disk."
@@ -160,7 +160,7 @@ catalog! {
             "The part of that budget that is left."
             |now| now.flash.disk.budget_left_bytes;
         Gauge "larder_flash_failing" []
-            "Whether the flash disk has errors or is stalled, or the tier is off: 1 or 0."
+            "Whether the flash disk has errors or is stalled: 1 or 0."
             |now| now.flash.disk.is_failing();
         Counter "larder_flash_errors_total" ["operation"]
             "Failed writes of the flash disk, and reads that have failed or returned damaged bytes."
