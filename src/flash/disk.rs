@@ -97,11 +97,18 @@ impl Disk {
         self.fault_changed.notify_all();
     }
 
-    /// Whether a system call has run for [`STALL_NS`], and no read has completed in that time.
+    /// Whether reads are stalled, or a write has run for [`STALL_NS`].
     pub(crate) fn is_stalled(&self) -> bool {
+        self.clock.mono_ns().saturating_sub(self.started_ns[WRITER].load(Ordering::Relaxed)) >= STALL_NS
+            || self.are_reads_stalled()
+    }
+
+    /// Whether a read has run for [`STALL_NS`], and none has completed in that time.
+    pub(crate) fn are_reads_stalled(&self) -> bool {
         // The time is taken first, so that a pause of this thread cannot look like a stall.
         let now_ns = self.clock.mono_ns();
-        let oldest_ns = self.started_ns.iter().map(|ns| ns.load(Ordering::Relaxed)).min().unwrap_or(IDLE);
+        let oldest_ns =
+            self.started_ns[..READERS_MAX].iter().map(|ns| ns.load(Ordering::Relaxed)).min().unwrap_or(IDLE);
         now_ns.saturating_sub(oldest_ns.max(self.last_read_ns.load(Ordering::Relaxed))) >= STALL_NS
     }
 

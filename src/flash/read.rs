@@ -59,7 +59,7 @@ impl PendingRead {
                 state.stats.buffer_reads += 1;
                 Some(verify(shared, location, state.ring.buffered_tail(location)))
             }
-            Ok(()) => shared.disk.is_stalled().then_some(Err(ReadError::TimedOut)),
+            Ok(()) => shared.disk.are_reads_stalled().then_some(Err(ReadError::TimedOut)),
         };
         drop(state);
         let needs_disk = outcome.is_none();
@@ -98,7 +98,7 @@ impl PendingRead {
     }
 
     fn notice_timeout(&self, outcome: &mut Option<Outcome>) {
-        if outcome.is_none() && self.shared.disk.is_stalled() {
+        if outcome.is_none() && self.shared.disk.are_reads_stalled() {
             *outcome = Some(Err(ReadError::TimedOut));
         }
     }

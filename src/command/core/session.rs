@@ -209,6 +209,8 @@ pub struct PendingReads {
     /// The memory that the first request has taken, and how often its script has started again.
     pub(crate) request_bytes: usize,
     pub(crate) restarts: usize,
+    /// The records that its writes have moved into the store. They count twice in the ledger until its end.
+    pub(crate) stored_bytes: usize,
 }
 
 impl PendingReads {

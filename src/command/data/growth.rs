@@ -33,11 +33,11 @@ fn earlier_bytes(cx: &Cx<'_>) -> Option<usize> {
 
 /// The most memory that the result of the running command may take.
 pub(crate) fn room_bytes(cx: &Cx<'_>) -> usize {
-    cx.hub
-        .keyspace
-        .ledger
-        .budget()
-        .room_for_write(earlier_bytes(cx).unwrap_or(0) as i64, cx.session.in_script) as usize
+    let mut budget = cx.hub.keyspace.ledger.budget();
+    if let Some(reads) = &cx.session.cold_reads {
+        budget.data -= reads.stored_bytes as i64;
+    }
+    budget.room_for_write(earlier_bytes(cx).unwrap_or(0) as i64, cx.session.in_script) as usize
 }
 
 /// The memory that the elements of a write take beside their own bytes.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::clients::lent_values::LentValues;
 use crate::clients::{Client, flag};
+use larder_base::limits::READ_BYTES;
 use larder_base::lock::Mutex;
 
 /// Estimate for a subscription or a watched key, without its name.
@@ -25,6 +26,8 @@ pub struct ClientMemory {
     shared_bytes: AtomicUsize,
     /// The part of the sum for the unsent replies of links.
     link_reply_bytes: AtomicUsize,
+    /// The part of the sum for the reads from the flash tier of clients with little memory.
+    small_read_bytes: AtomicUsize,
     /// The part of the sum for requests in flight, without the lent values.
     in_flight_bytes: AtomicUsize,
     /// The requests and replies that are on their way from or to another node, also those of the turn.
@@ -58,6 +61,10 @@ impl ClientMemory {
             + self.lent_values.orphaned_bytes() as i64
     }
 
+    pub(crate) fn small_read_bytes(&self) -> i64 {
+        self.small_read_bytes.load(Ordering::Relaxed).cast_signed() as i64
+    }
+
     /// Replaces the part of the sum that belongs to no single client.
     pub(crate) fn set_shared_bytes(&self, bytes: usize) {
         let before = self.shared_bytes.swap(bytes, Ordering::Relaxed);
@@ -81,6 +88,9 @@ impl ClientMemory {
             client.in_flight_bytes().min(bytes),
         );
         replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, client.relayed_bytes());
+        let read_bytes =
+            if bytes <= READ_BYTES { client.cold_read_bytes.load(Ordering::Relaxed).min(bytes) } else { 0 };
+        replace_share(&self.small_read_bytes, &client.counted_read_bytes, read_bytes);
         replace_share(&self.total_bytes, &client.counted_bytes, bytes);
         if client.has(flag::LINK) {
             replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
@@ -108,6 +118,7 @@ impl ClientMemory {
         replace_share(&self.total_bytes, &client.counted_bytes, GONE);
         replace_share(&self.in_flight_bytes, &client.counted_in_flight_bytes, GONE);
         replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, GONE);
+        replace_share(&self.small_read_bytes, &client.counted_read_bytes, GONE);
         self.awaits_victims.store(false, Ordering::Relaxed);
     }
 }

@@ -211,6 +211,7 @@ pub struct Client {
     /// Its shares of the sums for requests in flight, and for the relayed ones.
     counted_in_flight_bytes: AtomicUsize,
     counted_relayed_bytes: AtomicUsize,
+    counted_read_bytes: AtomicUsize,
     pub net_input_bytes: Count,
     pub net_output_bytes: Count,
     /// Number of executed requests.
@@ -260,6 +261,7 @@ impl Client {
             counted_reply_bytes: AtomicUsize::new(0),
             counted_in_flight_bytes: AtomicUsize::new(0),
             counted_relayed_bytes: AtomicUsize::new(0),
+            counted_read_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),
             net_output_bytes: Count::default(),
             commands: Count::default(),

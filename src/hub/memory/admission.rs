@@ -38,7 +38,7 @@ pub enum Purpose {
     Input,
     /// The reply of the next request, or the copies of its arguments.
     Reply,
-    /// Records from the flash tier. Any number of clients may wait for the disk, so even small ones need room.
+    /// Records from the flash tier. Any number of clients may wait for the disk, so small ones are free only within the allowance.
     Reads,
 }
 
@@ -125,9 +125,15 @@ pub struct Ticket {
 }
 
 impl Admissions {
+    /// Whether a client waits for memory, or has the turn.
+    #[inline]
+    pub fn is_shortage(&self) -> bool {
+        self.has_waiters.load(Relaxed)
+    }
+
     /// Wakes the client whose turn it is, and those that fit into the room.
     pub(super) fn wake(&self, mut room_bytes: i64) {
-        if !self.has_waiters.load(Relaxed) {
+        if !self.is_shortage() {
             return;
         }
         let mut queue = self.queue.lock();
@@ -296,7 +302,9 @@ impl Hub {
         purpose: Purpose,
     ) -> Grant {
         if client.has(flag::NO_EVICT | flag::LINK | flag::STRANGER)
-            || client.memory_bytes() + wanted_bytes <= READ_BYTES && purpose != Purpose::Reads
+            || client.memory_bytes() + wanted_bytes <= READ_BYTES
+                && (purpose != Purpose::Reads
+                    || self.clients.memory.small_read_bytes() < self.keyspace.ledger.budget().allowance())
         {
             return Grant::Granted;
         }

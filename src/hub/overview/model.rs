@@ -140,7 +140,7 @@ pub struct FlashObstacles {
     pub short_values: u8,
     pub short_ttls: u8,
     pub collections: u8,
-    /// Edited strings, very long values and long keys.
+    /// Very long values and long keys.
     pub others: u8,
 }
 

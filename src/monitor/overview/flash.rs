@@ -74,7 +74,7 @@ pub(crate) fn describe(flash: &FlashUse) -> Vec<String> {
         (short_values, "values of less than 512 bytes as stored"),
         (short_ttls, "values that expire within a minute"),
         (collections, "collections other than compressed hashes"),
-        (others, "strings that were edited in place, very long values or keys of more than 255 bytes"),
+        (others, "very long values or keys of more than 255 bytes"),
     ];
     let mut sentences = vec!["There is no prediction of the hit ratio with a flash tier.".to_owned()];
     for (percent, reason) in reasons {

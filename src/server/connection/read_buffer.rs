@@ -46,6 +46,12 @@ impl Connection {
         }
         budget.reads -= 1;
         let Scratch { worker, input, batch, scanned, output } = scratch;
+        // The start of a long request stays in memory while it waits, and any number of clients may send one.
+        let input = if worker.hub.process.admissions.is_shortage() {
+            &mut input[..READ_MIN_BYTES]
+        } else {
+            &mut input[..]
+        };
         let length = match self.stream.poll_read(cx, input) {
             Poll::Pending => return self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => length,
@@ -215,7 +221,10 @@ impl Connection {
             return self.growth_min_bytes(length).max(length / 2);
         }
         let mut capacity = length + missing_bytes + OPTIONS_BYTES;
-        while capacity / GROWTH_FACTOR >= length + READ_GROWTH_BYTES {
+        // A small buffer need not ask for its memory, which a long request must do in a shortage.
+        let is_shortage = self.guard.context.hub.process.admissions.is_shortage();
+        let step_min_bytes = if is_shortage { READ_BYTES } else { READ_GROWTH_BYTES };
+        while capacity / GROWTH_FACTOR >= length + step_min_bytes {
             capacity /= GROWTH_FACTOR;
         }
         capacity - length
@@ -314,7 +323,10 @@ impl Connection {
     pub(super) fn take_read_memory(&mut self, worker: &mut WorkerLocal, bytes: usize) -> bool {
         self.publish_cold_reads();
         self.movable.session.reply_memory = match self.take_memory(worker, bytes, Purpose::Reads) {
-            Grant::Later => return false,
+            Grant::Later => {
+                self.note_wait_for_disk();
+                return false;
+            }
             Grant::Refused => ReplyMemory::Refused,
             Grant::Granted => {
                 self.movable.session.cold_reads.get_or_insert_default().granted_bytes = bytes;

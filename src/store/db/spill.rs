@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::put::Write;
 use super::{Db, Found, StoredString};
 use crate::compression::codec::BLOCK_HEADER_BYTES;
+use crate::compression::compressor::PLAIN_BYTES_MIN;
 use crate::compression::values::Totals;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
 use crate::flash::hand::Obstacle;
@@ -41,8 +42,8 @@ impl EntryTable {
         let expires_at_ms =
             self.expires_at_ms(handle).filter(|_| remembered_record(cell, record.len()).is_none());
         tier.check(record.len(), expires_at_ms)?;
-        // An edited string would probably be edited again.
-        if entry::is_raw(cell) || self.key(handle).len() > INLINE_KEY_MAX {
+        // A stub lacks the flag `raw`, which OBJECT ENCODING shows for a short string.
+        if entry::is_raw(cell) && record.len() < PLAIN_BYTES_MIN || self.key(handle).len() > INLINE_KEY_MAX {
             Err(Obstacle::Form)
         } else {
             Ok(true)

@@ -35,6 +35,7 @@ impl Keyspace {
             }
         }
         self.compression.follow_rules(rules);
+        self.reset_hand();
     }
 
     /// Memory of the pinned keys in bytes, including copies. Each shard's part may be off by a KiB.

@@ -32,7 +32,7 @@ pub enum Obstacle {
     Expiring,
     /// It is a collection, and no compressed hash.
     Collection,
-    /// It was edited in place, or it or its key is too long.
+    /// It or its key is too long.
     Form,
 }
 
@@ -137,6 +137,15 @@ impl Slice {
         }
         self.survey.all_bytes += bytes as i64;
         true
+    }
+}
+
+impl Keyspace {
+    /// Forgets the hand's debt, because a new policy or rule may let it spill other values.
+    pub(crate) fn reset_hand(&self) {
+        if let Some(tier) = self.flash.get() {
+            tier.hand.lock().debt_bytes = 0;
+        }
     }
 }
 

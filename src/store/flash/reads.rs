@@ -44,6 +44,13 @@ impl ColdReads {
         &read.pending
     }
 
+    /// Drops the read of a value. Returns its memory, or 0 if there was none.
+    pub fn remove(&mut self, value: &ColdValue) -> usize {
+        let bytes = self.reads.remove(&value.stub.location).map_or(0, |read| read.bytes);
+        self.bytes -= bytes;
+        bytes
+    }
+
     /// Drops the reads of the present request.
     pub fn end_request(&mut self) {
         self.reads.retain(|_, read| read.is_ahead);

@@ -350,6 +350,7 @@ impl Keyspace {
                 db.table.stubs.has_protected |= !policy.is_allkeys();
             }
         }
+        self.reset_hand();
     }
 
     /// Whether the policy evicts keys.

@@ -183,3 +183,21 @@ fn a_read_does_not_outlast_an_expiry_a_purge_or_a_flush() {
         client.check("EXISTS key:0", "0");
     }
 }
+
+#[test]
+fn the_write_of_a_client_that_has_given_up_does_not_undo_a_later_one() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&["--prefix-rule", "pinned EVICT no"]);
+    client.check("DEBUG FLASH-FAULT STALL", "OK");
+    let mut impatient = server.connect();
+    impatient.send_raw(b"GET key:0\r\nSET pinned old\r\n");
+    wait_until_reading(&mut client);
+    // Its timeout passes in the server's own time.
+    for _ in 0..5 {
+        client.check("BLPOP nothing 0.03", "nil");
+    }
+    drop(impatient);
+    client.check_all("SET pinned new => OK\nDEBUG FLASH-FAULT NONE => OK");
+    wait_until("the client is gone", || count(&mut client, "connected_clients") == 1);
+    client.check("GET pinned", "\"new\"");
+}

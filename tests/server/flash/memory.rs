@@ -109,14 +109,13 @@ fn each_policy_spills_its_victims() {
 }
 
 #[test]
-fn short_edited_and_expiring_values_are_evicted() {
+fn short_and_expiring_values_are_evicted() {
     let disk = Disk::new();
     let (_server, mut client) = disk.start(SMALL);
     let long = value(0);
     for number in 0..1000 {
         let requests = [
             encode(&["SET", &format!("short:{number}"), &long[..500]]),
-            encode(&["SETRANGE", &format!("edited:{number}"), "0", &long]),
             encode(&["SET", &format!("expiring:{number}"), &long, "EX", "20"]),
         ];
         client.send_raw(&requests.concat());
@@ -294,6 +293,23 @@ fn counters_outlive_their_pages_on_the_disk() {
     write(&mut client, "key:", 0..LOADED_KEYS);
     assert_eq!(count(&mut client, "evicted_keys"), 0);
     Site::DRUPAL.check_under(Flood::ShortKeys, &mut client);
+}
+
+#[test]
+fn a_transaction_may_edit_as_much_as_it_may_read() {
+    let disk = Disk::new();
+    let (_server, mut client) =
+        disk.start(&["--maxmemory", "64mb", "--flash-size", "128mb", "--compression", "no"]);
+    let value = noise(0, 50_000);
+    for number in 0..2000 {
+        assert_eq!(client.cmd(&["SET", &number.to_string(), &value]).text(), "OK");
+    }
+    client.check("MULTI", "OK");
+    for number in 0..300 {
+        client.check(&format!("SETRANGE {number} 0 x"), "QUEUED");
+    }
+    assert_eq!(client.line("EXEC").items().iter().find(|reply| reply.is_error()), None);
+    assert_eq!(keys(&mut client), 2000);
 }
 
 /// The highest `tot-mem` of CLIENT LIST.

@@ -209,7 +209,7 @@ fn promote(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>, promoted: &mut ColdValu
             return Err(NO_ROOM);
         }
         if spec.has(WRITE) {
-            growth::check_expansion(cx, values.values().map(ColdValue::read_bytes).sum())?;
+            growth::check_expansion(cx, lacking_bytes(cx.session, &values))?;
         }
         let reads: Vec<PendingRead> = values
             .values()
@@ -242,6 +242,11 @@ fn settle(cx: &mut Cx<'_>, promoted: &ColdValues) {
         if keyspace.has_room_to_promote(bytes, db.protects(&key)) || !db.undo_promotion(&key) {
             // A small growth is usually left to the next write, but none may follow.
             cx.worker.growth.estimated_bytes = bytes.max(SMALL_WRITE_BYTES);
+            if let Some(pending) =
+                cx.session.cold_reads.as_mut().filter(|_| cx.data.keeps_locks && cx.command.spec.has(WRITE))
+            {
+                pending.stored_bytes += pending.reads.remove(value);
+            }
         }
     }
     let bytes = promoted.values().map(ColdValue::read_bytes).sum();
@@ -267,8 +272,7 @@ pub(crate) fn call(
     let mut promoted = ColdValues::new();
     let prepared = match spec.script {
         None => promote(cx, spec, args, &mut promoted),
-        // A script may declare more keys than it reads, so only its commands fail.
-        Some(_) if may_retry && fetch(cx, &find(cx, spec, args)).is_err() && cx.must_retry => Err(NO_ANSWER),
+        Some(_) if may_retry => fetch_declared(cx, spec, args),
         Some(_) => Ok(()),
     };
     let result = prepared.and_then(|()| handler(cx));
@@ -279,6 +283,16 @@ pub(crate) fn call(
         spill_for_test(cx, spec, args);
     }
     result
+}
+
+/// Reads the values of the keys that a script declares.
+fn fetch_declared(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+    let fetched = fetch(cx, &find(cx, spec, args));
+    // It may only delete them, so the error waits for its first read.
+    if fetched == Err(NO_ROOM) {
+        cx.session.cold_reads.get_or_insert_default().request_bytes = max_bytes(cx);
+    }
+    if cx.must_retry { fetched } else { Ok(()) }
 }
 
 /// Lets a write wait while the disk is behind, because it would otherwise cost keys.
