@@ -278,12 +278,7 @@ impl Connection {
     ) -> bool {
         let args = args.unwrap_or_else(|| self.movable.scanner.args(input));
         if input[0] != b'*' && is_http(args) {
-            info!(
-                "closing {}: it sent an HTTP request (possible cross-protocol attack)",
-                self.guard.client.peer
-            );
-            self.movable.session.closing = Some(Closing::Now);
-            self.movable.state = ConnectionState::Aborted;
+            self.refuse_http();
             return false;
         }
         // A client without the password gets its errors at once, so that it cannot fill the input buffer.
@@ -369,6 +364,13 @@ impl Connection {
         }
         self.end_request();
         true
+    }
+
+    #[cold]
+    fn refuse_http(&mut self) {
+        info!("closing {}: it sent an HTTP request (possible cross-protocol attack)", self.guard.client.peer);
+        self.movable.session.closing = Some(Closing::Now);
+        self.movable.state = ConnectionState::Aborted;
     }
 
     /// Counts an executed request, which may have asked to close the connection.

@@ -5,22 +5,10 @@
 //! the memory that it frees. At the highest debt, memory is full of stubs, short keys and values in use, so the policy evicts.
 //! That pays a part of the debt, and the hand moves on.
 
-use super::tier::Tier;
-use crate::db::Db;
-use crate::entry::{self, FREQUENCY_MAX};
-use crate::keyspace::Keyspace;
-use crate::keyspace::guard::ShardGuard;
-use crate::memory::arena::Handle;
 use crate::shard_set::ShardSet;
-use larder_flash::Refusal;
 
 /// Spilling pays while it frees one part in this many of the memory that the hand passes.
 const YIELD_DIVISOR: i64 = 8;
-/// The highest debt, in laps. The hand needs so many to spill a value with the highest frequency.
-const DEBT_LAPS: i64 = FREQUENCY_MAX as i64 + 1;
-/// A slice ends after this many entries, or when it has freed these bytes.
-const VISITS_PER_SLICE: i64 = 1024;
-const FREED_BYTES_PER_SLICE: i64 = 64 << 10;
 
 /// The reason why a value stays in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +27,8 @@ pub enum Obstacle {
 /// The memory that the hand has passed in its last laps, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Survey {
-    all_bytes: i64,
-    bytes_by_obstacle: [i64; Obstacle::Form as usize + 1],
+    pub(super) all_bytes: i64,
+    pub(super) bytes_by_obstacle: [i64; Obstacle::Form as usize + 1],
 }
 
 impl Survey {
@@ -49,7 +37,7 @@ impl Survey {
         (self.bytes_by_obstacle[obstacle as usize] * 100 / self.all_bytes.max(1)) as u8
     }
 
-    fn counts(&mut self) -> impl Iterator<Item = &mut i64> {
+    pub(super) fn counts(&mut self) -> impl Iterator<Item = &mut i64> {
         self.bytes_by_obstacle.iter_mut().chain([&mut self.all_bytes])
     }
 }
@@ -57,16 +45,16 @@ impl Survey {
 /// The state of the hand that all shards share. Each database has its own position, so a writer mostly spills in its own shard.
 #[derive(Debug, Default)]
 pub(super) struct Hand {
-    lap: u64,
+    pub(super) lap: u64,
     /// The shards that have completed this lap.
-    done: ShardSet,
-    debt_bytes: i64,
+    pub(super) done: ShardSet,
+    pub(super) debt_bytes: i64,
     pub(super) survey: Survey,
 }
 
 impl Hand {
     /// The first shard from `own` on that has not completed the lap. Begins the next lap if there is none.
-    fn next_shard(&mut self, shards: ShardSet, own: usize) -> usize {
+    pub(super) fn next_shard(&mut self, shards: ShardSet, own: usize) -> usize {
         shards.without(self.done).next_from(own).unwrap_or_else(|| {
             self.lap += 1;
             self.done = ShardSet::EMPTY;
@@ -77,122 +65,7 @@ impl Hand {
         })
     }
 
-    fn pay(&mut self, freed_bytes: i64) {
+    pub(super) fn pay(&mut self, freed_bytes: i64) {
         self.debt_bytes = (self.debt_bytes - YIELD_DIVISOR * freed_bytes).max(0);
-    }
-}
-
-/// The work of the hand under one hold of a shard's lock.
-#[derive(Default)]
-struct Slice {
-    wanted_bytes: i64,
-    freed_bytes: i64,
-    visits: i64,
-    survey: Survey,
-}
-
-impl Slice {
-    /// Moves the hand in a database. Returns whether it has completed the lap there.
-    fn advance(&mut self, db: &mut Db, lap: u64) -> bool {
-        while db.table.stubs.next_lap <= lap {
-            if self.visits >= VISITS_PER_SLICE || self.freed_bytes >= self.wanted_bytes {
-                return false;
-            }
-            self.visits += 1;
-            let mut position = db.table.stubs.hand;
-            if let Some(handle) = position.step(&db.table.arena)
-                && !self.visit(db, handle)
-            {
-                return false;
-            }
-            if position.wrap(&db.table.arena) {
-                db.table.stubs.next_lap = lap + 1;
-            }
-            db.table.stubs.hand = position;
-        }
-        true
-    }
-
-    /// Returns false if the hand must stay at the entry, because the disk is behind.
-    fn visit(&mut self, db: &mut Db, handle: Handle) -> bool {
-        let bytes = db.table.footprint(handle);
-        let frequency = entry::frequency(db.table.arena.cell(handle));
-        match db.is_spillable(handle) {
-            Err(obstacle) => self.survey.bytes_by_obstacle[obstacle as usize] += bytes as i64,
-            Ok(false) => {}
-            // The hand uses up an access, so it rewards the entry as the policy would.
-            Ok(true) if frequency > 0 => {
-                db.has_changed = true;
-                db.eviction.queues.keep(&mut db.table.arena, handle, bytes, frequency - 1);
-            }
-            Ok(true) => {
-                match db.spill(handle) {
-                    Ok(()) => {}
-                    Err(Refusal::Behind) => return false,
-                    // Otherwise the policy would evict many stubs for the memory of this one value.
-                    Err(Refusal::Unable) => db.evict_entry(handle),
-                }
-                self.freed_bytes += bytes as i64;
-            }
-        }
-        self.survey.all_bytes += bytes as i64;
-        true
-    }
-}
-
-impl Keyspace {
-    /// Forgets the hand's debt, because a new policy or rule may let it spill other values.
-    pub(crate) fn reset_hand(&self) {
-        if let Some(tier) = self.flash.get() {
-            tier.hand.lock().debt_bytes = 0;
-        }
-    }
-}
-
-impl Tier {
-    /// Does one slice of work to free `bytes` for a write to the shard `own`. Returns about the bytes that it has freed, or `None`
-    /// if the policy must evict. `lock` returns `None` for a busy shard, which then misses this lap.
-    pub(crate) fn spill_slice<'a>(
-        &self,
-        keyspace: &'a Keyspace,
-        own: usize,
-        bytes: i64,
-        lock: &dyn Fn(usize) -> Option<ShardGuard<'a>>,
-    ) -> Option<i64> {
-        let mut hand = self.hand.lock();
-        let debt_max_bytes = DEBT_LAPS * keyspace.ledger.data_bytes();
-        if hand.debt_bytes > debt_max_bytes {
-            // A debt that a larger cache has left would take long to pay.
-            hand.debt_bytes = hand.debt_bytes.min(debt_max_bytes + debt_max_bytes / DEBT_LAPS);
-            return None;
-        }
-        let number = hand.next_shard(keyspace.all_shards(), own);
-        let lap = hand.lap;
-        drop(hand);
-        let mut slice = Slice { wanted_bytes: bytes.min(FREED_BYTES_PER_SLICE), ..Slice::default() };
-        let mut is_done = true;
-        if let Some(mut shard) = lock(number).filter(|_| !keyspace.is_reserved(number)) {
-            // The caller reads the totals next.
-            shard.exact = true;
-            if keyspace.ledger.is_fragmented() && shard.defrag_if_sparse() {
-                return Some(0);
-            }
-            is_done = shard.dbs_mut().all(|db| slice.advance(db, lap));
-        }
-        let mut hand = self.hand.lock();
-        if is_done && hand.lap == lap {
-            hand.done.insert(number);
-        }
-        for (sum, bytes) in hand.survey.counts().zip(slice.survey.counts()) {
-            *sum += *bytes;
-        }
-        hand.debt_bytes += slice.survey.all_bytes;
-        hand.pay(slice.freed_bytes);
-        Some(slice.freed_bytes)
-    }
-
-    /// Pays a part of the hand's debt with memory that the policy has freed.
-    pub(crate) fn count_evicted(&self, bytes: i64) {
-        self.hand.lock().pay(bytes);
     }
 }

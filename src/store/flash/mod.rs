@@ -14,6 +14,7 @@
 //! stub      the format of a stub, and the stubs of one database
 //! reads     the reads for which a request waits
 //! hand      chooses the values to spill, and leaves the rest to eviction
+//! spiller   moves the hand
 //! scan      evicts the stubs below the floor, and promotes values that may no longer be evicted
 //! control   the tier of a keyspace: its start, its maintenance and its end
 //! restart   carries stubs over a restart
@@ -24,6 +25,7 @@ pub mod hand;
 pub mod reads;
 pub mod restart;
 pub(crate) mod scan;
+mod spiller;
 pub mod stub;
 pub mod tier;
 

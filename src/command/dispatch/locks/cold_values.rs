@@ -18,7 +18,7 @@ use crate::core::registry::{self, Command};
 use crate::core::session::{ReplyMemory, RunMode, Session};
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, RW};
-use crate::core::spec::rules::ValueUse;
+use crate::core::spec::rules::{GatewayRule, ValueUse};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::growth;
 use crate::dispatch::locks;
@@ -316,7 +316,7 @@ pub(crate) fn fetch_for_transaction<'r>(
     let databases = cx.worker.config().databases as i64;
     let mut values = ColdValues::new();
     for (command, args) in commands {
-        if command.spec.name == "select"
+        if command.spec.gateway == GatewayRule::Select
             && let Some(db) = parse_i64(&args[1]).filter(|db| (0..databases).contains(db))
         {
             cx.data.db = db as usize;
