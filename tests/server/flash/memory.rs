@@ -112,8 +112,9 @@ fn each_policy_spills_its_victims() {
 fn short_and_expiring_values_are_evicted() {
     let disk = Disk::new();
     let (_server, mut client) = disk.start(SMALL);
-    let long = value(0);
-    for number in 0..1000 {
+    for number in 0..2000 {
+        // Equal values would all fit after their compression.
+        let long = value(number);
         let requests = [
             encode(&["SET", &format!("short:{number}"), &long[..500]]),
             encode(&["SET", &format!("expiring:{number}"), &long, "EX", "20"]),
