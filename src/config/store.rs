@@ -69,8 +69,6 @@ pub struct ChangedParameter {
 pub struct CommandSettings {
     /// The value of `user` for each user, if they differ from those of the configuration.
     pub users: Option<Vec<String>>,
-    /// The user `default` needs no password.
-    pub is_open: bool,
     /// The value of `replicaof`, if the server is a replica.
     pub primary: Option<String>,
 }
@@ -381,10 +379,6 @@ impl ConfigStore {
                 )));
             }
             replacements.push(Replacement::of("user", users.clone()));
-            // A start refuses a password beside an open user `default`.
-            if commands.is_open {
-                replacements.push(Replacement::of("requirepass", Vec::new()));
-            }
         }
         Ok(replacements)
     }

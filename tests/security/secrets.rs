@@ -39,6 +39,19 @@ fn a_password_follows_its_file() {
 }
 
 #[test]
+fn no_aclfile_opens_a_server_with_a_password() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(&["--aclfile", &write(dir.path(), "users", ""), "--requirepass", "hush"]);
+    write(dir.path(), "users", "user default on nopass ~* +@all");
+    let mut client = server.connect();
+    client.check_all("AUTH hush => OK\nACL LOAD => OK");
+    assert!(server.connect().line("GET key").to_string().contains("NOAUTH"));
+    server.connect().check("AUTH hush", "OK");
+    assert_eq!(client.cmd(&["CONFIG", "SET", "requirepass", ""]).text(), "OK");
+    server.connect().check("GET key", "nil");
+}
+
+#[test]
 fn an_overridden_requirepass_is_reported() {
     let dir = tempfile::tempdir().expect("a folder");
     let server = Server::start(&["--aclfile", &write(dir.path(), "users", ""), "--requirepass", "old"]);
@@ -52,8 +65,18 @@ fn an_overridden_requirepass_is_reported() {
     let cluster = Cluster::start(1, &[]);
     cluster.wait_ok();
     cluster.connect(0).check_all("ACL SETUSER default on => OK\nCONFIG SET requirepass new => OK");
-    cluster.wait("the cluster is named", || cluster.output().contains("has no effect, because the cluster"));
-    cluster.connect(0).check_all("ACL SETUSER default >new >newer => OK\nCONFIG SET requirepass newer => OK");
+    let mut client = cluster.connect(0);
+    assert!(client.line("SET key value").to_string().contains("NOAUTH"));
+    client.check_all(
+        "AUTH new => OK\nACL SETUSER default >new >newer => OK\nCONFIG SET requirepass newer => OK",
+    );
+    assert!(
+        client
+            .line("CONFIG SET requirepass other")
+            .to_string()
+            .contains("the cluster defines the user default")
+    );
+    assert!(client.line("ACL SETUSER default nopass").to_string().contains("while requirepass is set"));
     cluster.wait("the old password is reported", || cluster.output().contains("remove the old one"));
 }
 

@@ -216,7 +216,9 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     let toml = write(dir.path(), "larder.toml", &String::from_utf8_lossy(&converted.stdout));
     assert_eq!(*served(&[&toml], &[]).expect("the converted file").load(), *read.load());
     let notes = String::from_utf8_lossy(&converted.stderr).replace(&path, "");
-    let beginnings = ["maxmemory-policy is not set", ":7: pidfile is ignored", "Larder needs none of these"];
+    let replaced = format!("{folder}/conf.d/.2.conf:1: requirepass: this replaces the password");
+    let beginnings =
+        ["maxmemory-policy is not set", ":7: pidfile is ignored", &replaced, "Larder needs none of these"];
     assert_eq!(notes.lines().count(), beginnings.len(), "{notes}");
     assert!(notes.lines().zip(beginnings).all(|(line, start)| line.starts_with(start)), "{notes}");
     assert!(notes.ends_with("activerehashing, hz\n"), "{notes}");

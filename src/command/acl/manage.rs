@@ -19,9 +19,15 @@ type Changes = Vec<(String, Option<User>)>;
 pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let name = rules::user_name(&args[2]).map_err(Error::err)?;
     let initial = cx.worker.config().acl_pubsub_default;
+    let has_password = !cx.hub.config.load().requirepass.expose().is_empty();
     let plan = |users: &UserSources| {
         let user = rules::apply(name, users.get(name).as_deref(), args.from_index(3).iter(), initial)
             .map_err(Error::err)?;
+        if name == DEFAULT_USER && user.is_open() && has_password {
+            return Err(Error::Fixed(
+                "ERR The 'default' user needs a password while requirepass is set; clear that with CONFIG SET first",
+            ));
+        }
         Ok(vec![(name.to_owned(), Some(user))])
     };
     if change(cx, plan)?.is_some() {

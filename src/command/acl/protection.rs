@@ -10,7 +10,7 @@ use larder_config::Config;
 use larder_config::error::SettingError;
 use larder_config::file;
 use larder_config::redis::passwords::has_password;
-use larder_config::sources::{Setting, Startup};
+use larder_config::sources::{Setting, Source, Startup};
 use larder_hub::security::user::DEFAULT_USER;
 
 /// Checks that the user `default` is not open, or that no setting asks for a password. Adds the warning for an open one.
@@ -19,6 +19,7 @@ use larder_hub::security::user::DEFAULT_USER;
 /// One line with the setting that asks for a password, and the one that defeats it.
 pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
     let Startup { config, access, warnings, .. } = startup;
+    warnings.extend(replaced_passwords(&access.settings, config));
     // The start reports invalid users when it loads them.
     let Ok(users) = read_configured(config) else { return Ok(()) };
     let defined = users.get(DEFAULT_USER);
@@ -27,6 +28,13 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
     }
     let Some(request) = access.settings.iter().rfind(|setting| protects(setting, config)) else {
         warnings.extend(access.warning.take());
+        for setting in access
+            .settings
+            .iter()
+            .filter(|setting| setting.source == Source::Environment && setting.text.is_empty())
+        {
+            warnings.push(format!("{}: the variable is empty, so clients need no password", setting.place()));
+        }
         return access.objection.take().map_or(Ok(()), |why| Err(SettingError(why)));
     };
     let last = |name: &str| access.settings.iter().rfind(|setting| setting.is_named(name));
@@ -53,6 +61,26 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
         )
     };
     Err(SettingError(format!("{mistake}; for a server without a password, remove the other setting")))
+}
+
+/// A warning for each setting with a password that has no effect, because another one takes its place.
+fn replaced_passwords(settings: &[Setting], config: &Config) -> Vec<String> {
+    let last = |name: &str| settings.iter().rfind(|setting| setting.is_named(name));
+    let mut warnings = Vec::new();
+    for setting in settings.iter().filter(|setting| protects(setting, config)) {
+        let file = last("requirepass-file").filter(|file| has_password(setting) && has_password(file));
+        // A later `user` may have all the lines of an earlier one.
+        let keeps =
+            |winner: &&Setting| setting.text.lines().all(|line| winner.text.lines().any(|kept| kept == line));
+        if let Some(winner) = file.or_else(|| last(&setting.name)).filter(|winner| !keeps(winner)) {
+            warnings.push(format!(
+                "{}: this replaces the password of another setting ({})",
+                winner.place(),
+                setting.place()
+            ));
+        }
+    }
+    warnings
 }
 
 /// Whether clients would need a password if this were the only setting.

@@ -81,7 +81,19 @@ impl LocalUsers {
 
 /// Changes the users, and disconnects the clients that have lost their grounds, except for the one with the ID `caller`.
 pub(super) fn change<T>(hub: &Hub, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
-    let result = hub.security.users.change(&hub.clients, caller, change);
+    let mut has_protected = false;
+    let result = hub.security.users.change(&hub.clients, caller, |users| {
+        let result = change(users);
+        let was_protected = users.protected_default.is_some();
+        users.protect_default(hub.config.load().requirepass.expose());
+        has_protected = !was_protected && users.protected_default.is_some();
+        result
+    });
+    if has_protected {
+        warn!(
+            "the user default has nopass, but this server demands requirepass for it; set the password with ACL SETUSER default"
+        );
+    }
     check::end_denied_feeds(hub);
     warn_if_nodes_need_no_secret(hub);
     result
@@ -243,7 +255,7 @@ pub(crate) fn unsaved(hub: &Hub) -> Option<UserRules> {
         return None;
     }
     hub.security.users.read(|users| {
-        let mut rules = rules_of(&users.local);
+        let mut rules = rules_of(&users.all());
         // A definition of the default user would override later changes of `requirepass` in the file.
         let implied = User::with_all_permissions(config.requirepass.expose()).to_string();
         if !users.configured.contains_key(DEFAULT_USER) && rules.get(DEFAULT_USER) == Some(&implied) {
@@ -292,19 +304,22 @@ fn warn_if_old_password_remains(hub: &Hub) {
     }
 }
 
+/// Whether the cluster's user `default` would reject this value of `requirepass`.
+pub(crate) fn cluster_rejects(hub: &Hub, password: &[u8]) -> bool {
+    let agreed = hub.security.users.read(|users| users.agreed.get(DEFAULT_USER).cloned().flatten());
+    !password.is_empty() && agreed.is_some_and(|user| !user.accepts(&Credential::password(password)))
+}
+
 fn cluster_defines_default_user(hub: &Hub) -> bool {
     hub.security.users.read(|users| users.agreed.contains_key(DEFAULT_USER))
 }
 
-/// Warns if the user `default` rejects `requirepass` or needs no password.
+/// Warns if the user `default` rejects `requirepass`.
 fn warn_if_requirepass_is_overridden(hub: &Hub) {
     let config = hub.config.load();
     let user = hub.security.users.default_user();
     let password = config.requirepass.expose();
-    if password.is_empty()
-        || !user.is_enabled
-        || !user.is_open() && user.accepts(&Credential::password(password.as_bytes()))
-    {
+    if password.is_empty() || !user.is_enabled || user.accepts(&Credential::password(password.as_bytes())) {
         return;
     }
     let source =

@@ -124,6 +124,13 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let words: Vec<&[u8]> = args.from_index(2).iter().collect();
     let mut pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    if pairs.iter().any(|(name, value)| {
+        name.eq_ignore_ascii_case(b"requirepass") && users::cluster_rejects(cx.hub, value)
+    }) {
+        let why = "the cluster defines the user default; add the password with ACL SETUSER default first"
+            .to_owned();
+        return Err(Error::Custom(ConfigError::Refused { name: "requirepass".to_owned(), why }.to_string()));
+    }
     if cx.hub.cluster.is_enabled() && pairs.iter().any(|(name, _)| is_agreed(name)) {
         if agreed::change(cx, PARAMETERS, |cx| plan_agreed(cx.hub, &pairs))?.is_none() {
             return Ok(());
@@ -212,8 +219,7 @@ fn rewrite(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let lines = |users: &UserRules| users.iter().map(|(name, rules)| format!("{name} {rules}")).collect();
     let primary =
         hub.persistence.status().primary.as_ref().map(|link| format!("{} {}", link.host, link.port));
-    let is_open = hub.security.users.default_user().is_open();
-    let commands = CommandSettings { users: unsaved.as_ref().map(lines), is_open, primary };
+    let commands = CommandSettings { users: unsaved.as_ref().map(lines), primary };
     let outcome = locks::with_reservation(cx, || hub.config.rewrite(&commands));
     let has_written_users = outcome.map_err(|error| Error::Custom(error.to_string()))?;
     if let Some(saved) = unsaved.filter(|_| has_written_users) {

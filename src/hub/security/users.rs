@@ -29,11 +29,23 @@ pub struct UserSources {
     pub agreed: BTreeMap<String, Option<Arc<User>>>,
     /// The generation of that table, and the version at which its users have last changed.
     pub agreed_version: TableVersion,
+    /// Takes the place of a user `default` that the sources leave open, although this server has a password.
+    pub protected_default: Option<Arc<User>>,
 }
 
 impl UserSources {
     pub fn get(&self, name: &str) -> Option<Arc<User>> {
+        if name == DEFAULT_USER && self.protected_default.is_some() {
+            return self.protected_default.clone();
+        }
         self.agreed.get(name).cloned().unwrap_or_else(|| self.local.get(name).cloned())
+    }
+
+    /// Lets the user `default` need this password if it would need none. An empty one leaves it as the sources define it.
+    pub fn protect_default(&mut self, password: &str) {
+        self.protected_default = None;
+        let open = self.get(DEFAULT_USER).filter(|user| user.is_open() && !password.is_empty());
+        self.protected_default = open.map(|user| Arc::new(User::clone(&user).with_password(password)));
     }
 
     /// The users in effect.

@@ -119,6 +119,6 @@ fn a_rewrite_keeps_the_password_that_commands_have_set_or_removed() {
     let server = installation.start(line);
     server.connect().check_all("AUTH old => OK\nCONFIG SET requirepass new => OK\nCONFIG REWRITE => OK");
     let server = installation.start(line);
-    server.connect().check_all("AUTH new => OK\nACL SETUSER default nopass => OK\nCONFIG REWRITE => OK");
+    server.connect().check_all("AUTH new => OK\nCONFIG SET requirepass \"\" => OK\nCONFIG REWRITE => OK");
     installation.start("redis-server redis.conf").connect().check("GET key", "nil");
 }

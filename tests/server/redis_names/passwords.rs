@@ -125,3 +125,16 @@ fn the_health_check_has_the_password_and_the_port_of_the_server() {
     server.terminate();
     assert!(!is_healthy());
 }
+
+#[test]
+fn an_empty_variable_and_a_replaced_password_get_a_warning() {
+    let installation = Installation::new();
+    for (line, warning) in [
+        ("LARDER_REQUIREPASS= larder", "the variable is empty"),
+        ("LARDER_REQUIREPASS_FILE= larder", "the variable is empty"),
+        ("LARDER_REQUIREPASS=hush larder --requirepass other", "replaces the password"),
+    ] {
+        let output = installation.start(line).output();
+        assert!(output.contains(warning) && !output.contains("hush"), "{line}: {output}");
+    }
+}
