@@ -251,3 +251,15 @@ fn wait_timeouts_and_stopped_shapes_are_shown_by_prefix() {
     client.check("AUTH pages any", "OK");
     assert!(!client.line("PREFIX STATS").to_string().contains("revoked"));
 }
+
+#[test]
+fn one_user_does_not_stop_the_waiting_of_another() {
+    let mut readers = Readers::start();
+    for tenant in ["tenant17", "tenant42"] {
+        readers.first.check(&format!("ACL SETUSER {tenant} on nopass ~{tenant}:* +@all"), "OK");
+        for reader in [&mut readers.first, &mut readers.second] {
+            reader.check(&format!("AUTH {tenant} any"), "OK");
+        }
+        assert_eq!(readers.absent_keys_until_stop(&format!("{tenant}:page:#")), 2, "{tenant}");
+    }
+}

@@ -153,14 +153,14 @@ fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, fill_lease: &FillLease, cost
     let writer = cx.session.connection_id();
     if fill_lease.is_unfilled_miss() {
         let is_contended = fill_lease.waiters > 0 || fill_lease.evidence != Evidence::None;
-        cx.hub.key_shapes.record_fill(cx.key_at(key), cost_ms, is_contended);
+        cx.hub.key_shapes.record_fill(cx.key_at(key, fill_lease.terms.user), cost_ms, is_contended);
     }
     let evidence = match fill_lease.evidence {
         Evidence::SecondMiss if fill_lease.is_unfilled_miss() && cost_ms < WAIT_MAX_MS => {
             Evidence::FilledBy(writer)
         }
         Evidence::FilledBy(first) if first != writer && fill_lease.last_load.lasts(cx.now_ms) => {
-            cx.hub.key_shapes.record_needless_load(cx.key_at(key));
+            cx.hub.key_shapes.record_needless_load(cx.key_at(key, fill_lease.terms.user));
             Evidence::Used
         }
         _ => return,
@@ -186,8 +186,8 @@ impl<'a> Cx<'a> {
         self.data.rule(key.bytes).filter(|rule| rule.options.guard)
     }
 
-    pub(super) fn key_at<'k>(&self, key: &Key<'k>) -> KeyAt<'k> {
-        KeyAt { db: self.data.db, key: key.bytes, now_ms: self.now_ms }
+    pub(super) fn key_at<'k>(&self, key: &Key<'k>, user: u64) -> KeyAt<'k> {
+        KeyAt { db: self.data.db, user, key: key.bytes, now_ms: self.now_ms }
     }
 
     /// Counts a wait for a fill that has ended. `timed_out_ms` is its length if it has ended without one.

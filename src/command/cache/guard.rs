@@ -201,7 +201,8 @@ fn record_wait(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule, is_filled: bool) {
     let ended_ms = cx.now_ms.saturating_sub(fill_lease.terms.period.start_ms).min(fill_lease.terms.wait_ms);
     let waited_ms = ended_ms.saturating_sub(fill_lease.arrivals_ms / fill_lease.waiters);
     let timed_out_ms = (!is_filled).then_some(waited_ms);
-    cx.hub.key_shapes.record_wait(cx.key_at(key), EndedWait { timed_out_ms, is_evidence });
+    let user = fill_lease.terms.user;
+    cx.hub.key_shapes.record_wait(cx.key_at(key, user), EndedWait { timed_out_ms, is_evidence });
     cx.count_wait(Some(rule), timed_out_ms);
     cx.worker.stats.saved_loads.add(is_filled.into());
 }
@@ -232,7 +233,11 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule) {
         }
     }
     // One key that is read often and never filled must not count against its shape again and again.
-    let wait_ms = if unfilled_since_ms.is_some() { 0 } else { cx.hub.key_shapes.record_miss(cx.key_at(key)) };
+    let wait_ms = if unfilled_since_ms.is_some() {
+        0
+    } else {
+        cx.hub.key_shapes.record_miss(cx.key_at(key, cx.session.user_id()))
+    };
     let cost_ms = cost_percentile_ms(&rule.stats.costs(), COVERED_LOADS_PERCENT).unwrap_or(0);
     if let Some(fill_lease) = open_fill_lease(cx, key, Grant::Miss, fill_lease_ms(cost_ms), wait_ms) {
         fill_lease.loading_since_ms = unfilled_since_ms.unwrap_or(now_ms);

@@ -67,6 +67,8 @@ pub struct EndedWait {
 #[derive(Clone, Copy, Debug)]
 pub struct KeyAt<'a> {
     pub db: usize,
+    /// The user who has missed it first. Each user has knowledge of its own, so that none can end the protection of another.
+    pub user: u64,
     pub key: &'a [u8],
     pub now_ms: u64,
 }
@@ -81,6 +83,7 @@ enum Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct EntryName {
+    user: u64,
     db: usize,
     kind: Kind,
     text: Name,
@@ -88,7 +91,9 @@ struct EntryName {
 
 impl KeyAt<'_> {
     fn name(self, kind: Kind, text: Name) -> EntryName {
-        EntryName { db: self.db, kind, text }
+        // The counts of a prefix are those of all users.
+        let user = if kind == Kind::Prefix { 0 } else { self.user };
+        EntryName { user, db: self.db, kind, text }
     }
 
     fn shape(self) -> EntryName {
