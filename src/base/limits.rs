@@ -130,6 +130,8 @@ pub const DESCRIPTORS_RESERVED: u64 = 32;
 pub const DESCRIPTORS_PER_RUNTIME: u64 = 4;
 /// Most nodes of a cluster.
 pub const CLUSTER_NODES_MAX: usize = 1024;
+/// Most nodes of a cluster that is tested. A larger one gets a warning.
+pub const CLUSTER_NODES_SUPPORTED: usize = 32;
 /// Most replicas of a slot.
 pub const REPLICAS_MAX: usize = 3;
 /// Keys that FLUSHALL removes one by one at a node with copies of other nodes' slots, in about 10 ms. With more keys

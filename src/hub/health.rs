@@ -2,6 +2,7 @@
 
 use crate::Hub;
 use crate::cluster::NodeState;
+use larder_cluster::forecast::SPREAD_OVER_ZONES;
 use larder_cluster::health::{self, Health, HealthStatus, Observations};
 use larder_config::choices::EvictionPolicy;
 use larder_store::flash::Trouble;
@@ -15,7 +16,7 @@ impl Hub {
         };
         // A client of a load balancer does not know which node has answered.
         let subject = if self.cluster.is_enabled() { self.node_name() } else { "the server".to_owned() };
-        match self.own_problem(&subject) {
+        match self.own_problem(&subject).or_else(|| self.zone_problem()) {
             // A node that is loading cannot judge its cluster. Otherwise the cluster's problem matters more.
             Some(own) if own.status == HealthStatus::Down || whole.status == HealthStatus::Ok => {
                 Health { survivable_failures: whole.survivable_failures, ..own }
@@ -57,6 +58,16 @@ impl Hub {
             }
             _ => whole,
         }
+    }
+
+    /// Whoever spreads a cluster over zones expects it to survive the loss of one.
+    fn zone_problem(&self) -> Option<Health> {
+        let view = self.cluster.router.view();
+        if view.table.zones().len() < 2 {
+            return None;
+        }
+        let harm = self.cluster.status().situation(&view.table).harm_of_zone_loss()?;
+        Some(Health::new(HealthStatus::Degraded, harm, SPREAD_OVER_ZONES))
     }
 
     /// A problem that only this process knows of. The reason calls it `subject`. It may be public, so it has no path.

@@ -22,7 +22,7 @@ pub struct ProcessState {
     /// The number of evicted keys at the last check of the memory.
     pub(crate) checked_evictions: AtomicU64,
     pub import_monitor: ImportMonitor,
-    pub(crate) admissions: Admissions,
+    pub admissions: Admissions,
     pub(crate) grants: Mutex<Grants>,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
     pub background_paused: AtomicBool,

@@ -216,7 +216,7 @@ async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
     if matches!(change, TableChange::Recover { .. }) {
         return RpcResponse::Malformed;
     }
-    match node.consensus().propose(change).await {
+    match node.tables().batches.propose(node.consensus(), change).await {
         Ok(result) => RpcResponse::Proposed(result),
         Err(ProposeError::NotLeader { leader }) => RpcResponse::NotLeader(leader),
         Err(ProposeError::Lost | ProposeError::Timeout) => {

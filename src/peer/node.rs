@@ -71,6 +71,7 @@ impl Node {
         let NodeParts { hub, member, identity, rpc, gossip, consensus, lease_grantor, ownership, rng } =
             parts;
         let tables = TableClient {
+            batches: Arc::default(),
             own_id: member.id,
             clock: hub.clock.clone(),
             rpc: Arc::clone(&rpc),

@@ -308,6 +308,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     threads.replication(1).spawn(forwarding::forward(Arc::clone(node), Arc::clone(&queues)));
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
+    tokio::spawn(Arc::clone(&node.tables().batches).run(node.consensus().clone()));
     tokio::spawn(reconnect::run(Arc::clone(node)));
     tokio::spawn(links::watch(Arc::clone(node)));
     tokio::spawn(recovery::fence_old_generation(node.consensus().clone(), Arc::clone(&ownership)));

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::gossip::membership::Gossip;
 use crate::leader_hint::LeaderHint;
 use crate::rpc::abridged;
+use crate::rpc::batches::Batches;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
@@ -49,6 +50,7 @@ pub struct TableClient {
     pub(super) consensus: Consensus,
     pub(super) ownership: Arc<SlotOwnership>,
     pub(super) leader_hint: LeaderHint,
+    pub(super) batches: Arc<Batches>,
 }
 
 impl TableClient {
@@ -92,7 +94,7 @@ impl TableClient {
             // A former voter may campaign for ever without knowing it. So this node proposes only as the
             // leader.
             if self.consensus.status().borrow().is_leader {
-                match self.consensus.propose(change.clone()).await {
+                match self.batches.propose(&self.consensus, change.clone()).await {
                     Ok(result) => return result.map_err(SubmitError::Rejected),
                     Err(ProposeError::Lost | ProposeError::Timeout) => return Err(SubmitError::NoLeader),
                     Err(ProposeError::NotLeader { leader }) => {

@@ -50,6 +50,7 @@ impl fmt::Display for Proposal {
             TableChange::SetReplicas(_) => "set replicas",
             TableChange::SetInSync { .. } => "set in-sync members",
             TableChange::HandOver { .. } => "hand over slots",
+            TableChange::Batch(_) => "batch",
             TableChange::Recover { .. } => "recover",
             TableChange::SetAbsent(_) => "set absent",
             TableChange::EndWait { .. } => "end wait",

@@ -10,7 +10,7 @@ mod room;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::health::with_verb;
@@ -21,6 +21,17 @@ use super::voters::{self, VoterCandidate};
 use larder_base::text::counted;
 
 pub use room::{KeyCount, NodeMemory, NodeSize, Shortfall, SlotCounts};
+
+/// The next step after a [harm of the loss of a zone](Situation::harm_of_zone_loss).
+pub const SPREAD_OVER_ZONES: &str =
+    "spread the nodes evenly over three zones; in the third, a small one with cluster-weight 0 is enough";
+
+impl SlotTable {
+    /// The zones that the members name.
+    pub fn zones(&self) -> BTreeSet<&str> {
+        self.members.iter().map(|member| member.zone.as_str()).filter(|zone| !zone.is_empty()).collect()
+    }
+}
 
 /// A step of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +124,24 @@ impl Situation<'_> {
                 (!lost.is_empty()).then(|| Obstacle::harm(self.describe_loss(&lost)))
             }
         }
+    }
+
+    /// The harm that the loss of some zone would do, as one line without a final period; `None` if there is none, or no member
+    /// has a zone. Slots without an in-sync replica do not count, because the loss of one node would cost them, too.
+    pub fn harm_of_zone_loss(&self) -> Option<String> {
+        self.table.zones().into_iter().find_map(|zone| {
+            let left = self.working_voters().filter(|voter| voter.zone != zone).count();
+            if self.has_quorum() && 2 * left <= self.voters.len() {
+                return Some(format!(
+                    "without the zone {zone}, {left} of {} would be left, too few for a leader",
+                    counted(self.voters.len() as u64, "voter")
+                ));
+            }
+            let lost = self.table.slots_where(|range| {
+                self.holders(range).all(|holder| holder.zone == zone) && self.holders(range).count() > 1
+            });
+            (!lost.is_empty()).then(|| format!("without the zone {zone}, {}", self.describe_loss(&lost)))
+        })
     }
 
     /// The voters that are up and can store their vote.

@@ -118,3 +118,19 @@ fn nodes_that_drain_together_need_room_together() {
     let situation = Situation { sizes: &sizes, ..seen(&table, &voters) };
     refuses(&situation, Step::Drain(id(0)), "about 1000 keys");
 }
+
+#[test]
+fn the_loss_of_a_zone_may_cost_the_quorum_or_keys() {
+    let harm = |zones: [&str; 4], voters: [u8; 3]| {
+        // The replicas are placed before the members have zones.
+        let mut table = replicated(4, 1);
+        for (number, zone) in (0..).zip(zones) {
+            let index = table.index_of(id(number)).expect("a member");
+            table.members[index].zone = zone.to_owned();
+        }
+        seen(&table, &voters.map(id)).harm_of_zone_loss().unwrap_or_default()
+    };
+    assert_eq!(harm([""; 4], [0, 1, 2]) + &harm(["a", "b", "c", "d"], [0, 1, 2]), "");
+    assert!(harm(["a", "a", "b", "b"], [0, 1, 2]).starts_with("without the zone a, 1 of 3 voters"));
+    assert!(harm(["a", "a", "b", "c"], [1, 2, 3]).contains("no copy on a node that stays"));
+}

@@ -46,6 +46,7 @@ use settings::{AgreedSettings, SettingChanges};
 
 pub use databases::NewDatabase;
 pub(super) use entries::SlotEntry;
+pub use in_sync::batch::Batch;
 pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState};
 pub use membership::{ClusterSize, NewAbsence};
 pub use placed::{Assignment, Placement, SlotMigration};
@@ -168,6 +169,8 @@ pub enum TableChange {
     PlaceDatabase(NewDatabase),
     /// Sets the target of a database that has been used, by the number of its slot.
     MoveDatabase { slot: u16, to: NodeId },
+    /// [`Self::SetInSync`] and [`Self::HandOver`] of several primaries, as one version. Those that do not fit are left out.
+    Batch(Batch),
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -270,6 +273,7 @@ impl SlotTable {
             TableChange::SetInSync { id, incarnation, changes, known } => {
                 self.set_in_sync(process(id, incarnation), changes, *known)?
             }
+            TableChange::Batch(batch) => self.apply_batch(batch)?,
             TableChange::HandOver { id, incarnation, to, slots, known } => {
                 self.hand_over(process(id, incarnation), *to, slots, *known)?
             }

@@ -3,12 +3,13 @@
 //!
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use larder_base::text::{counted, duration, printable, size};
-use larder_cluster::slot_table::SlotTable;
+use larder_base::limits::CLUSTER_NODES_SUPPORTED;
+use larder_base::text::{duration, printable, size};
+use larder_cluster::forecast::{SPREAD_OVER_ZONES, Situation};
 use larder_config::Config;
 use larder_config::params::PARAMS;
 use larder_config::tls::EXPIRY_WARNING_MS;
@@ -87,14 +88,15 @@ pub(crate) struct CheckedNode<'a> {
     pub disk: Option<DiskRoom>,
 }
 
-/// Runs the checks that apply, and returns the failed ones first. A single server has no `table`.
-pub(crate) fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: u64) -> Vec<Check> {
+/// Runs the checks that apply, and returns the failed ones first. A single server is no `cluster`.
+pub(crate) fn run(nodes: &[CheckedNode<'_>], cluster: Option<&Situation<'_>>, now_ms: u64) -> Vec<Check> {
     let results = [
         check_settings(nodes),
         check_snapshots(nodes, now_ms),
         check_disks(nodes),
         check_certificates(nodes, now_ms),
-        table.and_then(check_zones),
+        cluster.and_then(check_zones),
+        cluster.and_then(|cluster| check_size(cluster.table.members.len())),
     ];
     let mut checks: Vec<Check> = results.into_iter().flatten().collect();
     checks.sort_by_key(|check| check.is_ok);
@@ -221,30 +223,28 @@ fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
     Some(failed("Certificate", finding, next_step.to_owned()))
 }
 
-/// Finds the slots that the failure of one zone would lose although they have replicas. Those without an in-sync
-/// replica are a matter of the cluster's health.
-fn check_zones(table: &SlotTable) -> Option<Check> {
-    if table.replicas == 0 || table.members.iter().all(|member| member.zone.is_empty()) {
+fn check_zones(cluster: &Situation<'_>) -> Option<Check> {
+    if cluster.table.zones().is_empty() {
         return None;
     }
-    let member_at = |index: &u16| table.members.get(usize::from(*index));
-    let mut slots = 0;
-    let mut zones = BTreeSet::new();
-    for range in &table.ranges {
-        let Some(owner) = member_at(&range.owner) else { continue };
-        let mut replicas = range.in_sync.iter().filter_map(member_at).peekable();
-        if replicas.peek().is_some() && replicas.all(|replica| replica.zone == owner.zone) {
-            slots += range.numbers().count() as u64;
-            zones.insert(if owner.zone.is_empty() { "none" } else { owner.zone.as_str() });
+    Some(match cluster.harm_of_zone_loss() {
+        Some(harm) => failed(
+            "Zones",
+            format!("One zone is too important: {harm}"),
+            format!("To survive that, {SPREAD_OVER_ZONES}"),
+        ),
+        None => {
+            passed("Zones", "No zone has half of the voters, or a primary with all its replicas".to_owned())
         }
-    }
-    if slots == 0 {
-        return Some(passed("Zones", "No slot has its replicas only in the zone of its primary".to_owned()));
-    }
-    let zones: Vec<&str> = zones.into_iter().collect();
-    let finding = format!("All copies of {} share a zone: {}", counted(slots, "slot"), list(&zones));
-    let next_step = "Run nodes in at least two zones, and set cluster-zone on each";
-    Some(failed("Zones", finding, next_step.to_owned()))
+    })
+}
+
+fn check_size(nodes: usize) -> Option<Check> {
+    (nodes > CLUSTER_NODES_SUPPORTED).then(|| {
+        let finding =
+            format!("The cluster has {nodes} nodes, but only {CLUSTER_NODES_SUPPORTED} are supported");
+        failed("Size", finding, "Use fewer and larger nodes, or several clusters".to_owned())
+    })
 }
 
 #[cfg(test)]
@@ -252,10 +252,6 @@ mod tests {
     use super::{
         Certificate, CheckedNode, DiskRoom, Setup, Snapshot, check_losses, list, run, shared_settings,
     };
-    use larder_base::limits::REPLICAS_MAX;
-    use larder_cluster::id::NodeProcess;
-    use larder_cluster::placement::NO_OWNER;
-    use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
     use larder_config::{Config, param};
     use larder_hub::events::EventKind;
     use larder_hub::overview::model::Check;
@@ -381,42 +377,12 @@ mod tests {
         }
     }
 
-    /// Three members, each with 100 slots and the next member as their replica.
-    fn zone_checks(zones: [&str; 3]) -> Vec<Check> {
-        let member = |zone: &str| Member {
-            zone: zone.to_owned(),
-            ..Member::new(NodeProcess::default(), ([127, 0, 0, 1], 1).into())
-        };
-        let range = |owner: u16| {
-            let mut in_sync = [NO_OWNER; REPLICAS_MAX];
-            in_sync[0] = (owner + 1) % 3;
-            let start = owner * 100;
-            SlotRange {
-                start,
-                end: start + 99,
-                owner,
-                target: owner,
-                epoch: 1,
-                continues: 0,
-                in_sync,
-                decided_at: 1,
-            }
-        };
-        let table = SlotTable {
-            members: zones.map(member).into(),
-            ranges: (0..3).map(range).collect(),
-            replicas: 1,
-            ..SlotTable::default()
-        };
-        run(&[], Some(&table), NOW_MS)
-    }
-
     #[test]
-    fn copies_that_share_a_zone_are_counted() {
-        assert_eq!(zone_checks(["", "", ""]), []);
-        assert!(result(&zone_checks(["east", "west", "north"]), "Zones").0);
-        let shared = result(&zone_checks(["east", "east", "west"]), "Zones");
-        assert_eq!(shared, (false, "All copies of 100 slots share a zone: east".to_owned()));
+    fn a_cluster_beyond_the_supported_size_gets_a_warning() {
+        assert_eq!(
+            [32, 33].map(|nodes| super::check_size(nodes).map(|check| check.is_ok)),
+            [None, Some(false)]
+        );
     }
 
     #[test]

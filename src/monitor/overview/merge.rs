@@ -10,7 +10,7 @@ use crate::overview::flash;
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::overview::{gain, waits};
-use larder_cluster::forecast::Obstacle;
+use larder_cluster::forecast::{Obstacle, Situation};
 use larder_cluster::health::{Health, HealthStatus};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
@@ -32,6 +32,7 @@ pub(crate) struct OwnView<'a> {
     pub address: String,
     /// `None` for a single server.
     pub table: Option<&'a SlotTable>,
+    pub situation: Option<Situation<'a>>,
     pub leader: Option<NodeId>,
     /// The forecast for the stop of any node.
     pub stop_obstacle: Option<Obstacle>,
@@ -110,7 +111,7 @@ impl Reports {
             largest_keys: greatest(&current, |report| &report.usage.largest_keys, |key| key.bytes),
             slow_commands: greatest(&current, |report| &report.slow_commands, |command| command.at_ms),
             clients: greatest(&current, |report| &report.clients, |client| client.per_second),
-            checks: checks::run(&checked, view.table, view.now_ms),
+            checks: checks::run(&checked, view.situation.as_ref(), view.now_ms),
             advice,
             prefixes,
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),

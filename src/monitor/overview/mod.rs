@@ -136,6 +136,7 @@ async fn make_overviews(hub: &Hub, history: &RefCell<History>, address: Option<S
             connect: connect(hub),
             address: address.map(|address| address.to_string()).unwrap_or_default(),
             table: hub.cluster.is_enabled().then_some(&view.table),
+            situation: hub.cluster.is_enabled().then(|| status.situation(&view.table)),
             leader: status.leader,
             stop_obstacle: status.situation(&view.table).forecast(Step::StopAny),
             flash: history.borrow().present_flash(hub),

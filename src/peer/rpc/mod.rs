@@ -2,8 +2,10 @@
 //!
 //! - `message`: the requests and responses, and their encoding
 //! - `abridged`: slot tables without the large settings that the receiver has
+//! - `batches`: the leader commits the proposals of several primaries together
 //! - `client`: sends requests, and knows the addresses of the nodes
 
 pub mod abridged;
+pub(crate) mod batches;
 pub(crate) mod client;
 pub mod message;

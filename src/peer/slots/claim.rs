@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::invariant;
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
 use larder_cluster::id::NodeId;
@@ -83,7 +84,7 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let ownership = &*self.ownership;
         let mut state = ownership.state.lock();
-        debug_assert!(self.slots.is_subset(&state.claimed), "a slot has one claim at a time");
+        invariant::check(self.slots.is_subset(&state.claimed), "a slot has one claim at a time");
         state.claimed = state.claimed.without(&self.slots);
         // A purge or a take-over can have waited for this claim only if the copies or the table have changed.
         if state.copies.revision == self.revision {

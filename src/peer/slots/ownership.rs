@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 
+use crate::invariant;
 use crate::slots::client_notices::SlotLossNotifier;
 use crate::slots::copies::Copies;
 use crate::slots::eviction_delay::EvictionDelay;
@@ -337,9 +338,9 @@ impl SlotOwnership {
     /// Serves slots that arrived with in-sync replicas. Replies to their writes must wait for these replicas.
     pub fn serve_logged(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        debug_assert!(
+        invariant::check(
             state.unlogged.continued.is_subset(&state.unlogged.all),
-            "a slot that is still hidden is not served"
+            "a slot that is still hidden is not served",
         );
         for slot in state.unlogged.continued.intersection(slots).iter() {
             self.hub.keyspace.show_slot(slot);

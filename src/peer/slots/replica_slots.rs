@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use crate::invariant;
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -115,9 +116,9 @@ impl SlotOwnership {
     /// each change of the copies.
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
-        debug_assert!(
+        invariant::check(
             state.copies.complete.is_subset(&state.copies.replica_slots),
-            "only a replica slot has a complete copy"
+            "only a replica slot has a complete copy",
         );
         state.copies.revision += 1;
         self.changes.send_replace(());

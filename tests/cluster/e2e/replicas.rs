@@ -208,6 +208,23 @@ fn two_dead_nodes_cost_only_the_slots_that_they_share() {
 }
 
 #[test]
+fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
+    let mut cluster = Cluster::start(2, &["--cluster-zone", "east"]);
+    for _ in 0..2 {
+        cluster.join_with(&["--cluster-zone", "west"]);
+    }
+    let health = |cluster: &Cluster| cluster.connect(0).line("INFO health").text();
+    cluster.wait("the zone is named", || health(&cluster).contains("1 of 3 voters would be left"));
+    cluster.join_with(&["--cluster-zone", "north", "--cluster-weight", "0"]);
+    cluster.wait("each zone may fail", || health(&cluster).contains("5 nodes serve all slots"));
+    cluster.kill(0);
+    cluster.kill(1);
+    cluster.wait("the others serve", || {
+        cluster.connect(2).line("INFO health").text().contains("3 of 5 nodes serve")
+    });
+}
+
+#[test]
 fn the_loss_of_a_zone_costs_no_key() {
     let mut cluster = Cluster::start(
         3,

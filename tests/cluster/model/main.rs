@@ -10,6 +10,7 @@
 
 mod absences;
 mod bootstrap;
+mod copies;
 mod late_writes;
 mod leases;
 mod replica_reads;
@@ -22,6 +23,8 @@ use std::time::Instant;
 
 use absences::Absences;
 use bootstrap::ColdStart;
+use copies::Copies;
+use larder_cluster::copies::CopyState;
 use larder_config::choices::WriteAcks;
 use late_writes::LateWrites;
 use leases::Leases;
@@ -343,5 +346,38 @@ fn each_rule_for_late_writes_is_necessary() {
     use late_writes::Rule;
     for rule in [Rule::Refusal, Rule::Delivery, Rule::History, Rule::MissIfForgotten, Rule::InheritedDoubt] {
         breaks(&format!("{rule:?}"), LateWrites { without: Some(rule) });
+    }
+}
+
+#[test]
+fn the_states_of_a_copy_keep_each_acknowledged_write() {
+    for starts_in_sync in [false, true] {
+        assert_eq!(explore("copies", Copies { mistake: None, starts_in_sync }, None), (None, Vec::new()));
+    }
+}
+
+#[test]
+fn a_wrong_transition_of_a_copy_is_found() {
+    use CopyState::{
+        Absent, CatchingUp, Comparing, Counted, Detached, InSync, Inherited, Missed, Proposed, Ready,
+        Resumed, Unusable,
+    };
+    for mistake in [
+        [Absent, Counted, Ready],
+        [Absent, Inherited, Absent],
+        [Counted, CatchingUp, Ready],
+        [Ready, Proposed, Ready],
+        [Proposed, InSync, Ready],
+        [InSync, Detached, Absent],
+        [Inherited, Detached, Absent],
+        [Detached, Missed, Detached],
+        [Detached, Unusable, Absent],
+        [Detached, Resumed, InSync],
+        [Resumed, Comparing, InSync],
+        [Comparing, Resumed, InSync],
+        [Unusable, Missed, Unusable],
+    ] {
+        let (broken, _) = explore("copies", Copies { mistake: Some(mistake), starts_in_sync: false }, None);
+        assert!(broken.is_some(), "{mistake:?}");
     }
 }

@@ -2,7 +2,7 @@
 //! removes replicas and adds others, while the gateway and the replicas still have an earlier table.
 //!
 //! Node 0 is the primary, and all three nodes vote. The model knows no clocks, so any lease may still be valid, and it
-//! needs no leader for a read.
+//! needs no leader for a read. The judgement of the witnesses is the production code.
 //!
 //! Simplifications:
 //! - The log is one list of tables. A proposal may reach each voter at any time or never.
@@ -11,6 +11,11 @@
 //! - One write and one read are in progress at a time.
 //! - The witnesses make their statements at one moment. A later statement can only know more.
 
+use larder_base::slot::Slot;
+use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::slot_table::in_sync::NO_REPLICAS;
+use larder_cluster::slot_table::witnesses::{LogEnd, Statement};
+use larder_cluster::slot_table::{Member, SlotRange, SlotTable, TableVersion};
 use larder_config::choices::WriteAcks;
 use stateright::{Model, Property};
 
@@ -124,6 +129,38 @@ fn has(bits: u8, node: usize) -> bool {
     bits >> node & 1 != 0
 }
 
+impl Table {
+    /// The slot table of this version. The slot has the number 0.
+    fn to_slot_table(self, version: usize) -> SlotTable {
+        let member = |number| {
+            Member::new(
+                NodeProcess { id: NodeId([number; _]), incarnation: 1 },
+                ([10, 0, 0, number], 1).into(),
+            )
+        };
+        let mut in_sync = NO_REPLICAS;
+        for (place, replica) in in_sync.iter_mut().zip((0..NODES).filter(|node| has(self.in_sync, *node))) {
+            *place = replica as u16;
+        }
+        let owner = self.owner as u16;
+        SlotTable {
+            version: version as u64,
+            members: (0..NODES as u8).map(member).collect(),
+            ranges: vec![SlotRange {
+                start: 0,
+                end: 0,
+                owner,
+                target: owner,
+                epoch: 0,
+                continues: 0,
+                in_sync,
+                decided_at: 0,
+            }],
+            ..SlotTable::default()
+        }
+    }
+}
+
 impl State {
     /// Position of the last table that a quorum has stored.
     fn committed(&self) -> usize {
@@ -230,19 +267,26 @@ impl ReplicaReads {
 
     /// Whether the statements of the witnesses allow a read now.
     fn is_confirmed(&self, state: &State, read: Read) -> bool {
-        let agrees = |number: &usize| {
-            let node = state.nodes[*number];
-            node.applied == read.table && (node.stored == node.applied || !self.keeps(Rule::SettledLog))
-        };
-        let is_newest = match self.keeps(Rule::Quorum) {
-            true => (0..NODES).filter(agrees).count() > NODES / 2,
-            false => (0..NODES).filter(agrees).any(|number| has(read.answered, number)),
-        };
-        let is_other_copy = |replica: usize| {
-            !has(state.log[read.table].in_sync, replica) && state.nodes[replica].value.is_some()
-        };
+        let table = state.log[read.table].to_slot_table(read.table);
+        let statements: [Statement; NODES] = std::array::from_fn(|number| {
+            let node = state.nodes[number];
+            // Without the rule, a replica that has answered is a quorum by itself.
+            let is_alone = !self.keeps(Rule::Quorum) && has(read.answered, number);
+            let voters = if is_alone { &table.members[number..=number] } else { &table.members };
+            let log_end = LogEnd {
+                table: TableVersion { version: node.applied as u64, ..TableVersion::default() },
+                voters: voters.iter().map(|voter| voter.id).collect(),
+            };
+            let is_settled = node.stored == node.applied || !self.keeps(Rule::SettledLog);
+            Statement {
+                log_end: is_settled.then_some(log_end),
+                copies: Vec::from_iter(node.value.map(|_| (0, 0))),
+            }
+        });
+        let statement_of = |id| statements.get(table.index_of(id)?);
         let allows_others = self.acks != WriteAcks::All || !self.keeps(Rule::NoOtherCopy);
-        is_newest && (allows_others || !REPLICAS.into_iter().any(is_other_copy))
+        table.is_newest_by(statement_of)
+            && (allows_others || table.has_all_copies_in_sync_by(Slot::new(0).expect("a slot"), statement_of))
     }
 
     /// Ends a read that has returned `value`, and had to return at least `promised`.

@@ -131,6 +131,8 @@ pub struct Plan {
     pub compresses: bool,
     /// Whether the node runs a worker with a gateway.
     pub has_gateway: bool,
+    /// The number of its zone, if it has one.
+    pub zone: Option<usize>,
 }
 
 impl Host {
@@ -165,7 +167,7 @@ impl Host {
                 gateway_port: if plan.has_gateway { GATEWAY_PORT } else { 0 },
                 ..Default::default()
             },
-            zone: String::new(),
+            zone: plan.zone.map(|zone| format!("zone-{zone}")).unwrap_or_default(),
             weight: 1,
             dir: dir.as_ref().map(|dir| dir.path().to_owned()),
             write_mode: WriteMode::Blocking,

@@ -93,7 +93,7 @@ use crate::faults::Faults;
 use crate::gateway::ImpatientClient;
 use crate::host::{Host, Plan};
 use crate::publishers::Publishers;
-use crate::scripts::SCRIPTS;
+use crate::scripts::{LONG_SCRIPTS, SCRIPTS, Script};
 
 /// Length of a step in ms.
 const STEP_MS: u64 = 5;
@@ -149,6 +149,8 @@ pub struct World {
     compresses: bool,
     /// Whether the nodes run a worker with a gateway.
     has_gateways: bool,
+    /// The machines are in this many zones, in turn; 0 for none.
+    zones: usize,
 }
 
 /// The machines of a healthy cluster, by their part in Raft.
@@ -238,6 +240,7 @@ impl World {
             has_exact_clocks: false,
             compresses: compression::is_forced(),
             has_gateways: false,
+            zones: 0,
         }
     }
 
@@ -305,6 +308,7 @@ impl World {
             is_small: self.clients.fills_nodes,
             compresses: self.compresses,
             has_gateway: self.has_gateways,
+            zone: self.hosts.len().checked_rem(self.zones),
         };
         let host = Host::new(&mut self.sim, plan);
         self.hosts.push(host);
@@ -532,7 +536,7 @@ fn play_alone(seed: u64, name: &str) {
         let told = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
         tracing_subscriber::registry().with(told).with(own).init();
     }
-    if let Some(script) = SCRIPTS.iter().find(|script| script.name == name) {
+    if let Some(script) = SCRIPTS.iter().chain(LONG_SCRIPTS).find(|script| script.name == name) {
         return (script.play)(seed);
     }
     let has_replicas = [SEEDED[1], VERBOSE[1]].contains(&name);
@@ -631,11 +635,13 @@ fn main() -> ExitCode {
         Trial::test("a_seed_is_reproducible", a_seed_is_reproducible)
             .with_ignored_flag(seeds(REPEATED_SEEDS).is_empty()),
     );
-    for script in SCRIPTS {
-        trials.push(trial(script.name, script.seeds, |outputs| {
+    let trial_of = |script: &Script| {
+        trial(script.name, script.seeds, |outputs| {
             print!("{}", outputs.concat());
             Ok(())
-        }));
-    }
+        })
+    };
+    trials.extend(SCRIPTS.iter().map(trial_of));
+    trials.extend(LONG_SCRIPTS.iter().map(|script| trial_of(script).with_ignored_flag(true)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }

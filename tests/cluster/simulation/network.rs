@@ -3,15 +3,56 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use larder::base::limits::PEER_CONNECT_MS;
 use larder::peer::transport::net::{BoxFuture, ByteStream, Net, PeerListener};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// The network of the simulated host that uses it.
 pub struct SimNet;
+
+/// The bytes that all nodes have sent.
+pub static SENT_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+struct Counted(TcpStream);
+
+fn counted(stream: TcpStream) -> Box<dyn ByteStream> {
+    Box::new(Counted(stream))
+}
+
+impl AsyncRead for Counted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Counted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.0).poll_write(cx, bytes);
+        if let Poll::Ready(Ok(length)) = result {
+            SENT_BYTES.fetch_add(length, Ordering::Relaxed);
+        }
+        result
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
 
 struct Accept(TcpListener);
 
@@ -20,7 +61,7 @@ impl Net for SimNet {
         Box::pin(async move {
             let connecting = timeout(Duration::from_millis(PEER_CONNECT_MS), TcpStream::connect(to));
             let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-            Ok(Box::new(stream) as Box<dyn ByteStream>)
+            Ok(counted(stream))
         })
     }
 
@@ -41,7 +82,7 @@ impl PeerListener for Accept {
     fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.0.accept().await?;
-            Ok((Box::new(stream) as Box<dyn ByteStream>, from))
+            Ok((counted(stream), from))
         })
     }
 

@@ -40,7 +40,7 @@ impl World {
     }
 
     #[track_caller]
-    fn assert_no_slot_lost(&mut self) {
+    pub fn assert_no_slot_lost(&mut self) {
         assert!(
             SlotSet::hash_slots().iter().all(|slot| self.seen.empty_starts(slot) == 0),
             "a slot has started empty"

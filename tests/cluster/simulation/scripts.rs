@@ -16,6 +16,10 @@ macro_rules! script {
     };
 }
 
+/// Each seed of these takes minutes, so they run only nightly, or with `LARDER_TEST_FULL=1` and `--ignored`.
+pub const LONG_SCRIPTS: &[Script] =
+    &[script!(scale::the_supported_size_survives_its_leader_a_zone_and_a_rollout, 1)];
+
 pub const SCRIPTS: &[Script] = &[
     script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
     script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
@@ -107,6 +111,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(restarts::a_restart_of_all_nodes_moves_no_slot, 4),
     script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
+    script!(scale::a_crash_among_30_nodes_makes_few_tables, 1),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
     script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
     script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 2),

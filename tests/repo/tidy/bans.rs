@@ -76,7 +76,7 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["println!", "print!", "eprintln!", "eprint!"],
         within: &["src/"],
-        except: &["src/main.rs", "src/cli/lib.rs", "src/build.rs"],
+        except: &["src/main.rs", "src/cli/lib.rs", "src/build.rs", "src/peer/invariant.rs"],
         instead: "log with tracing, or return the text to main",
     },
     Ban {
@@ -96,6 +96,8 @@ const BANS: &[Ban] = &[
         within: &["src/command"],
         except: &[
             "src/command/core/data.rs",
+            // Only a single server has a flash tier, so there is no ownership to check.
+            "src/command/dispatch/locks/cold_values.rs",
             "src/command/dispatch/locks/hot_reads.rs",
             "src/command/dispatch/locks/mod.rs",
             "src/command/scripting/run_control.rs",
@@ -109,7 +111,7 @@ const BANS: &[Ban] = &[
         except: &[
             "src/app/cluster/users.rs",
             "src/cluster/saved_node.rs",
-            "src/cluster/slot_table/in_sync.rs",
+            "src/cluster/slot_table/in_sync/mod.rs",
             "src/cluster/slot_table/mod.rs",
             "src/cluster/slot_table/tests.rs",
             "src/command/core/link/mod.rs",

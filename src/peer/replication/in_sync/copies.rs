@@ -6,6 +6,7 @@ use super::InSyncSets;
 use crate::node::Node;
 use crate::replication::copy_source::FirstCopy;
 use crate::replication::error::TransferError;
+use larder_cluster::copies::CopyState;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_config::choices::EvictionPolicy;
@@ -32,9 +33,10 @@ impl InSyncSets {
             if self.copies.len() >= COPIES_MAX || replica.is_stalled {
                 continue;
             }
-            // An open proposal may make the replica an in-sync member at any moment, and a new copy would replace the
-            // keys for which it was proposed.
-            let missing = replica.joins.without(&streams.slots(process)).without(&replica.proposed);
+            let missing = replica
+                .joins
+                .without(&streams.slots(process))
+                .intersection(&replica.states.slots(CopyState::may_be_replaced));
             let missing = missing.intersection(&free);
             // The slots that the node should own come first. If it is full, it may refuse the others, and each refusal
             // delays the next copy.
@@ -72,13 +74,14 @@ impl InSyncSets {
         let mut awaiting = SlotSet::default();
         let mut arriving = SlotSet::default();
         for (process, replica) in &self.replicas {
+            let in_sync = replica.states.slots(CopyState::is_in_sync);
             awaiting = awaiting.union(&replica.joins);
             if hub.replication.is_full(process.id) {
                 // It may drop these copies, and no write must get through before the next plan.
-                awaiting = awaiting.union(&replica.in_sync);
+                awaiting = awaiting.union(&in_sync);
                 continue;
             }
-            held = held.union(&replica.in_sync);
+            held = held.union(&in_sync);
             if !(is_refusal_final && self.out_of_memory.contains_key(&process.id)) {
                 arriving = arriving.union(&replica.joins);
             }

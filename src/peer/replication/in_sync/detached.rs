@@ -15,6 +15,7 @@ use crate::replication::checksum::next_slots;
 use crate::replication::repair::Repair;
 use crate::replication::streams::ReplicaStreams;
 use crate::slots::ownership::UnloggedSlots;
+use larder_cluster::copies::{CopyEvent, CopyState, Liveness};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::Member;
@@ -29,18 +30,25 @@ const FAILED_COMPARISONS_MAX: u32 = 3;
 const COMPARISON_RETRY_MS: u64 = 500;
 
 impl Replica {
-    /// Takes resumed slots out of its stream, where they would pass for a complete first copy.
-    pub(super) fn suspend(&mut self, streams: &ReplicaStreams, process: NodeProcess, slots: &SlotSet) {
-        streams.remove_slots(process, &self.resumed.intersection(slots));
-        self.resumed = self.resumed.without(slots);
-        self.comparing = self.comparing.take().map(|comparing| comparing.without(slots));
+    /// Records the slots that commands have written while they had a detached copy.
+    fn note_writes(&mut self, streams: &ReplicaStreams, written: &SlotSet) {
+        let intact = self.states.slots(|state| state.is_detached() && state != CopyState::Missed);
+        if intact.intersects(written) {
+            self.missed_slots += intact.intersection(written).hash_part().len();
+            self.apply(streams, written, CopyEvent::Write);
+        }
     }
 
-    /// Slots in which its copy must leave the in-sync members if it is detached.
+    /// Slots in which its detached copy must leave the in-sync members.
     pub(super) fn ending_slots(&self) -> SlotSet {
-        let ending = self.missed.union(&self.leaves).union(&self.unusable);
-        let is_many = self.missed.hash_part().len() > MISSED_SLOTS_MAX;
-        if is_many { ending.union(&SlotSet::hash_slots()) } else { ending }
+        let mut unwanted = self.leaves.clone();
+        if self.missed_slots > MISSED_SLOTS_MAX {
+            unwanted = unwanted.union(&SlotSet::hash_slots());
+        }
+        self.states
+            .slots(CopyState::is_detached)
+            .intersection(&unwanted)
+            .union(&self.states.slots(CopyState::is_ending))
     }
 }
 
@@ -50,6 +58,7 @@ impl InSyncSets {
         // A restored process keeps the state of its snapshot until a table lists it.
         let Some(own) = self.table.current_member(self.node.id(), self.node.incarnation()) else { return };
         let streams = self.node.streams();
+        let taken_over = self.node.ownership().taken_over();
         let mut detached = SlotSet::default();
         let mut added = SlotSet::default();
         for (process, replica) in &mut self.replicas {
@@ -59,30 +68,21 @@ impl InSyncSets {
             let joined_at = own.joined_at.max(member.map_or(0, |member| member.joined_at));
             let continued =
                 self.table.slots_where(|range| range.epoch > joined_at).intersection(&unlogged.continued);
-            let unattached = replica.in_sync.without(&streams.slots(*process)).without(&continued);
+            let attached = streams.slots(*process).union(&continued);
             let is_stalled = || streams.is_stalled(*process, self.node.local().lease_ns() / 2);
-            let slots = match member {
-                // The member is absent and still in sync, so it has stopped with a snapshot.
-                None => replica.in_sync.clone(),
-                // The member has stopped replicating, but its absence is not recorded yet. As a stalled replica it
-                // would be removed from all slots, although its snapshot is valid.
-                Some(member) if member.is_restarting() && !replica.counted.is_empty() && is_stalled() => {
-                    replica.in_sync.clone()
-                }
-                Some(member) if member.is_restarting() => unattached,
-                // A counted copy has had a stream and lost it. It may lack writes, so it must leave the in-sync
-                // members.
-                Some(_) if unattached.is_subset(&replica.counted) => SlotSet::default(),
-                // One of the two nodes has returned. A slot that is not taken over yet is left out, because
-                // `update_streams` will adopt its copies.
-                Some(_) => {
-                    unattached.without(&replica.counted).intersection(&self.node.ownership().taken_over())
-                }
+            let liveness = match member {
+                Some(member) if !member.is_restarting() => Liveness::Running,
+                Some(_) if replica.published.is_empty() || !is_stalled() => Liveness::Stopping,
+                // Its absence may not be recorded yet. As a stalled replica it would be removed, although its snapshot is valid.
+                _ => Liveness::Stopped,
             };
-            replica.in_sync = replica.in_sync.without(&slots);
-            replica.detached = replica.detached.union(&slots);
-            detached = detached.union(&replica.detached);
-            added = added.union(&slots);
+            let before = replica.states.slots(CopyState::is_detached);
+            replica.apply_by(streams, [&attached, &taken_over], |[is_attached, is_taken_over]| {
+                Some(CopyEvent::Member { liveness, is_attached, is_taken_over })
+            });
+            let after = replica.states.slots(CopyState::is_detached);
+            detached = detached.union(&after);
+            added = added.union(&after.without(&before));
         }
         let hub = self.node.hub();
         // Commands note their writes from here on, and the logs show the earlier ones. In the other order, a write
@@ -99,40 +99,40 @@ impl InSyncSets {
         let hub = self.node.hub();
         let streams = self.node.streams();
         for (&process, replica) in &mut self.replicas {
-            if replica.detached.is_empty() {
-                replica.missed = SlotSet::default();
+            if !replica.states.any(CopyState::is_detached) {
+                replica.missed_slots = 0;
+                continue;
             }
-            let member = self.table.current_member(process.id, process.incarnation);
-            if replica.detached.is_empty() || member.is_none_or(Member::is_restarting) {
-                // A member that has stopped reports no copies, although its snapshot has them.
-                replica.unusable = SlotSet::default();
-                replica.suspend(streams, process, &SlotSet::all());
+            if self.table.current_member(process.id, process.incarnation).is_none_or(Member::is_restarting) {
+                replica.apply_to_all(streams, CopyEvent::Stop);
                 continue;
             }
             let is_cut = self.table.is_link_broken(self.node.id(), process.id);
             // A copy behind a broken link can never be compared, and would block each hand-over of its slots. A resumed
             // slot that has left the stream was lost by the member, or its changesets were dropped.
             let lost = if is_cut {
-                replica.detached.clone()
+                SlotSet::all()
             } else {
-                replica.resumed.without(&streams.slots(process))
+                replica.states.slots(CopyState::is_resumed).without(&streams.slots(process))
             };
-            replica.unusable = replica.unusable.union(&lost);
-            let waiting = replica.detached.without(&replica.resumed).without(&replica.ending_slots());
+            replica.apply(streams, &lost, CopyEvent::Loss);
+            let waiting =
+                replica.states.slots(|state| state == CopyState::Detached).without(&replica.ending_slots());
             // A withheld slot is empty here, so a comparison would delete the last keys at the replica (R18).
             let slots = waiting.intersection(&hub.cluster.router.served());
             if !slots.is_empty() {
                 streams.adopt(&slots, &[(process, slots.clone())]);
-                replica.resumed = replica.resumed.union(&slots);
+                replica.apply(streams, &slots, CopyEvent::Resume);
             }
             // A write from before the log is in no changeset, so later changes would be applied to an outdated copy. Each
             // such write is noted by now, because `adopt` has held its shard. The stream opens on this thread, so it
             // has sent no changeset of these slots yet.
-            replica.missed = replica.missed.union(&replica.detached.intersection(&hub.replication.missed()));
-            replica.suspend(streams, process, &replica.ending_slots());
-            if replica.comparing.is_none() && !replica.resumed.is_empty() && !replica.is_stalled {
-                let slots = next_slots(hub, &replica.resumed);
-                replica.comparing = Some(slots.clone());
+            replica.note_writes(streams, &hub.replication.missed());
+            replica.apply(streams, &replica.ending_slots(), CopyEvent::Suspend);
+            if !replica.is_comparing && replica.states.any(CopyState::is_resumed) && !replica.is_stalled {
+                let slots = next_slots(hub, &replica.states.slots(CopyState::is_resumed));
+                replica.is_comparing = true;
+                replica.apply(streams, &slots, CopyEvent::BeginComparison);
                 let repair = Repair::new(Arc::clone(&self.node), process, slots);
                 let comparing = async move { (process, compare_slots(repair).await) };
                 self.comparisons.spawn_on(comparing, self.node.threads().sending(process.id));
@@ -145,8 +145,9 @@ impl InSyncSets {
     pub(super) fn end_comparison(&mut self, process: NodeProcess, unrepaired: Option<SlotSet>) {
         let streams = self.node.streams();
         let Some(replica) = self.replicas.get_mut(&process) else { return };
-        // These may be fewer than the task has compared: `suspend` removes the slots whose comparison is void.
-        let slots = replica.comparing.take().unwrap_or_default();
+        replica.is_comparing = false;
+        // These may be fewer than the task has compared, because the comparison of some may be void.
+        let slots = replica.states.slots(|state| state == CopyState::Comparing);
         if unrepaired.is_none() {
             // Only failures with a working stream count. A member that is down may have a valid snapshot, and its
             // absence may not be recorded yet.
@@ -154,18 +155,16 @@ impl InSyncSets {
                 replica.failed_comparisons += 1;
             }
             if replica.failed_comparisons < FAILED_COMPARISONS_MAX {
-                return;
+                return replica.apply_to_all(streams, CopyEvent::EndComparison { is_equal: false });
             }
         }
         replica.failed_comparisons = 0;
-        replica.unusable = replica.unusable.union(unrepaired.as_ref().unwrap_or(&slots));
+        replica.apply(streams, unrepaired.as_ref().unwrap_or(&slots), CopyEvent::Loss);
         // A write may have missed a copy since the last step. One that follows this check is in the log of the resumed
         // stream, and its reply waits for that.
-        let ending = replica.ending_slots().union(&self.node.hub().replication.missed());
-        let equal = slots.without(&ending).intersection(&streams.slots(process));
-        replica.resumed = replica.resumed.without(&equal);
-        replica.detached = replica.detached.without(&equal);
-        replica.in_sync = replica.in_sync.union(&equal);
+        replica.note_writes(streams, &self.node.hub().replication.missed());
+        let equal = streams.slots(process).without(&replica.ending_slots());
+        replica.apply_by(streams, [&equal], |[is_equal]| Some(CopyEvent::EndComparison { is_equal }));
         // The next step ends the detachment, which releases the waiting replies. They must wait for these copies by
         // then (R7).
         self.update_counted();
@@ -176,9 +175,8 @@ impl InSyncSets {
     pub(super) fn ending_copies(&mut self, missed: &SlotSet, withheld: &SlotSet) -> Vec<ReplicaChange> {
         let mut changes = Vec::new();
         for (process, replica) in &mut self.replicas {
-            replica.missed = replica.missed.union(&replica.detached.intersection(missed));
-            let slots =
-                replica.detached.intersection(&replica.ending_slots()).without(&withheld.without(missed));
+            replica.note_writes(self.node.streams(), missed);
+            let slots = replica.ending_slots().without(&withheld.without(missed));
             if !slots.is_empty() {
                 let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
                 changes.push(ReplicaChange {
@@ -196,7 +194,7 @@ impl InSyncSets {
     pub(super) fn slots_to_compare(&self) -> SlotSet {
         let mut slots = SlotSet::default();
         for replica in self.table.present().filter_map(|member| self.replicas.get(&member.process())) {
-            slots = slots.union(&replica.detached);
+            slots = slots.union(&replica.states.slots(CopyState::is_detached));
         }
         slots
     }

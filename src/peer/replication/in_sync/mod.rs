@@ -1,9 +1,8 @@
 //! In-sync members of this node's slots: copies slots to new replicas, proposes replicas as in sync, and
 //! removes replicas that have fallen behind.
 //!
-//! Replies wait for a replica from before it is proposed as in sync (R7) until the slot table shows that it is
-//! not (R6). The result of a proposal may be unknown. Then the replica counts until a later proposal is
-//! decided, because that one voids all earlier ones.
+//! [`CopyState`] decides what an event means for each copy. This module reports the events, and makes the streams, the replies
+//! and the proposals follow the states.
 //!
 //! - `copies`: starts the first copies to new replicas
 //! - `proposals`: proposes the replicas that join and leave the in-sync members
@@ -22,10 +21,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::proposals::update_ready;
+use crate::invariant;
 use crate::node::Node;
 use crate::replication::copy_batches::CopyBatches;
 use crate::replication::error::TransferError;
 use crate::replication::sender;
+use crate::replication::streams::ReplicaStreams;
+use larder_cluster::copies::{CopyEvent, CopyState, CopyStates, TableFacts};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
@@ -97,35 +99,23 @@ struct InSyncSets {
 }
 
 /// A node that replicates own slots, or should.
-#[derive(Default)]
 struct Replica {
-    /// Slots of which it is an in-sync member, except the detached ones.
-    in_sync: SlotSet,
-    /// Slots of which it is an in-sync member without getting their changes.
-    detached: SlotSet,
-    /// Slots in which a write has missed its detached copy.
-    missed: SlotSet,
-    /// Detached slots that its stream has again.
-    resumed: SlotSet,
-    /// The resumed slots of the comparison in progress.
-    comparing: Option<SlotSet>,
-    failed_comparisons: u32,
-    /// Detached slots whose copy it has lost, or which cannot be compared.
-    unusable: SlotSet,
+    process: NodeProcess,
+    states: CopyStates,
     /// See [`SlotTable::uncompared_slots`].
     uncompared: SlotSet,
     /// Slots whose in-sync members it should join, and leave.
     joins: SlotSet,
     leaves: SlotSet,
-    /// Slots with a proposal to add it whose result is unknown.
-    proposed: SlotSet,
-    /// Slots for which replies wait for it.
-    counted: SlotSet,
-    /// Counted slots of which it has every acknowledged write.
-    ready: SlotSet,
-    /// Counted slots that are ready when it has applied the changesets in `ready_at`, one for each shard.
-    waiting: SlotSet,
-    ready_at: Vec<u64>,
+    /// The counted slots, as the commands know them.
+    published: SlotSet,
+    /// The changesets of [`CopyEvent::LogsMarked`], one for each shard.
+    mark: Vec<u64>,
+    /// The hash slots that writes have missed since it last had no detached copy.
+    missed_slots: usize,
+    /// The task of a comparison runs, although that may be void by now.
+    is_comparing: bool,
+    failed_comparisons: u32,
     is_stalled: bool,
     /// Last time at which it was not stalled, on the boot clock.
     responsive_ns: u64,
@@ -133,34 +123,59 @@ struct Replica {
 }
 
 impl Replica {
-    /// Slots that its stream should have.
-    fn used(&self) -> SlotSet {
-        self.in_sync.union(&self.joins).union(&self.proposed).union(&self.resumed)
+    fn new(process: &NodeProcess) -> Self {
+        Self {
+            process: *process,
+            states: CopyStates::default(),
+            uncompared: SlotSet::default(),
+            joins: SlotSet::default(),
+            leaves: SlotSet::default(),
+            published: SlotSet::default(),
+            mark: Vec::new(),
+            missed_slots: 0,
+            is_comparing: false,
+            failed_comparisons: 0,
+            is_stalled: false,
+            responsive_ns: 0,
+            batches: CopyBatches::default(),
+        }
     }
 
-    /// Checks the relations between its sets. This node owns the `owned` slots.
-    fn assert_consistent(&self, owned: &SlotSet) {
-        debug_assert!(
-            self.in_sync.union(&self.detached).is_subset(owned),
-            "only own slots have in-sync replicas"
-        );
-        debug_assert!(!self.in_sync.intersects(&self.detached), "a copy is either attached or detached");
-        debug_assert!(
-            self.resumed.is_subset(&self.detached),
-            "a resumed copy stays detached until it is compared"
-        );
-        debug_assert!(
-            self.comparing.as_ref().is_none_or(|slots| slots.is_subset(&self.resumed)),
-            "only resumed copies are compared"
-        );
-        debug_assert!(
-            self.in_sync.union(&self.proposed).is_subset(&self.counted),
-            "replies wait for a replica that may be in sync (R6)"
-        );
-        debug_assert!(
-            self.ready.union(&self.waiting).is_subset(&self.counted),
-            "a replica stays ready only while replies wait for it (R7)"
-        );
+    /// Slots that its stream should have.
+    fn used(&self) -> SlotSet {
+        self.states.slots(|state| state.may_be_in_sync() || state.is_resumed()).union(&self.joins)
+    }
+
+    /// Executes [`CopyStates::apply`].
+    fn apply_by<const N: usize>(
+        &mut self,
+        streams: &ReplicaStreams,
+        facts: [&SlotSet; N],
+        event_of: impl Fn([bool; N]) -> Option<CopyEvent>,
+    ) {
+        let effects = self.states.apply(facts, event_of);
+        for transition in &effects.forbidden {
+            tracing::error!(
+                "a copy on node {} must not change from {} to {}, so it is made anew; please report this",
+                self.process.id.short(),
+                transition.from,
+                transition.to
+            );
+        }
+        debug_assert_eq!(effects.forbidden, []);
+        if !effects.leaving_stream.is_empty() {
+            streams.remove_slots(self.process, &effects.leaving_stream);
+        }
+    }
+
+    /// Applies one event to some slots.
+    fn apply(&mut self, streams: &ReplicaStreams, slots: &SlotSet, event: CopyEvent) {
+        self.apply_by(streams, [slots], |[is_selected]| is_selected.then_some(event));
+    }
+
+    /// Applies one event to all slots.
+    fn apply_to_all(&mut self, streams: &ReplicaStreams, event: CopyEvent) {
+        self.apply_by(streams, [], |[]| Some(event));
     }
 }
 
@@ -184,13 +199,16 @@ impl InSyncSets {
     /// Whether the in-sync members are those of the plan, so that only a change can call for another step.
     fn is_settled(&self) -> bool {
         let is_settled = |(process, replica): (&NodeProcess, &Replica)| {
-            let pending =
-                replica.joins.union(&replica.leaves).union(&replica.proposed).union(&replica.uncompared);
+            let pending = replica.joins.union(&replica.leaves).union(&replica.uncompared);
             let is_at_rest = match self.table.current_member(process.id, process.incarnation) {
-                Some(_) => !replica.in_sync.is_empty() && replica.detached.is_empty() && !replica.is_stalled,
-                None => !replica.detached.intersects(&replica.ending_slots()),
+                Some(_) => {
+                    replica.states.any(CopyState::is_in_sync)
+                        && !replica.states.any(CopyState::is_detached)
+                        && !replica.is_stalled
+                }
+                None => replica.ending_slots().is_empty(),
             };
-            pending.is_empty() && is_at_rest
+            pending.is_empty() && !replica.states.any(|state| state == CopyState::Proposed) && is_at_rest
         };
         !self.node.hub().replication.lacks_room()
             && self.out_of_memory.is_empty()
@@ -240,12 +258,9 @@ impl InSyncSets {
             self.node.hub().replication.record_new_owner(slot);
         }
         for member in table.owned_ranges(id).flat_map(|range| table.in_sync_members(range)) {
-            self.replicas.entry(member.process()).or_default();
+            self.replicas.entry(member.process()).or_insert_with_key(Replica::new);
         }
-        // Any later decision on a slot voids the last proposal for it. Until then that proposal may still add the
-        // replica, so replies must go on waiting for it.
-        let undecided =
-            table.slots_where(|range| range.decided_at <= self.proposed_on).intersection(&unchanged);
+        let undecided = table.slots_where(|range| range.decided_at <= self.proposed_on);
         for (process, replica) in &mut self.replicas {
             let member = table.current_member(process.id, process.incarnation);
             let own = member.map(|_| owned.clone()).unwrap_or_default();
@@ -255,21 +270,20 @@ impl InSyncSets {
             } else {
                 SlotSet::default()
             };
-            if !replica.detached.is_subset(&listed) {
+            if !replica.states.slots(CopyState::is_detached).is_subset(&listed) {
                 // The next stream tells the member that it can drop these copies.
                 self.node.streams().close(*process);
             }
-            replica.detached = replica.detached.intersection(&unchanged).intersection(&listed);
-            // A comparison is void once its copy has left the in-sync members, or its member has stopped again.
-            replica.suspend(
+            let is_present = member.is_some();
+            replica.apply_by(
                 self.node.streams(),
-                *process,
-                &SlotSet::all().without(&replica.detached.intersection(&own)),
+                [&listed, &unchanged, &undecided],
+                |[is_listed, is_same_epoch, is_undecided]| {
+                    Some(CopyEvent::Table(TableFacts { is_listed, is_same_epoch, is_undecided, is_present }))
+                },
             );
             replica.uncompared =
                 member.map(|member| table.uncompared_slots(member)).unwrap_or_default().intersection(&own);
-            replica.in_sync = listed.without(&replica.detached);
-            replica.proposed = replica.proposed.intersection(&undecided).intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
             // A copy belongs to one epoch (R5). If it continues in the next one, `update_streams` adopts it again.
             self.node.streams().remove_slots(*process, &changed);
@@ -295,7 +309,7 @@ impl InSyncSets {
             replica.leaves = SlotSet::default();
         }
         for change in plan.changes(self.node.id()) {
-            let replica = self.replicas.entry(change.process()).or_default();
+            let replica = self.replicas.entry(change.process()).or_insert_with_key(Replica::new);
             let slots = if change.joins { &mut replica.joins } else { &mut replica.leaves };
             *slots = SlotSet::from_ranges(&change.slots).intersection(&self.owned);
         }
@@ -316,8 +330,7 @@ impl InSyncSets {
         self.update_streams();
         for (process, replica) in &mut self.replicas {
             self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));
-            update_ready(&self.node, *process, replica);
-            replica.assert_consistent(&self.owned);
+            update_ready(self.node.streams(), replica);
         }
         self.compare_copies();
         self.publish_uncopied();
@@ -336,7 +349,8 @@ impl InSyncSets {
         let is_needed = |process: &NodeProcess, replica: &Replica| {
             let is_member = self.table.current_member(process.id, process.incarnation).is_some();
             is_member
-                && (!replica.used().union(&replica.detached).is_empty()
+                && (!replica.used().is_empty()
+                    || replica.states.any(CopyState::is_detached)
                     || !replica.is_stalled && !node.streams().is_idle(*process))
         };
         let processes: Vec<NodeProcess> = self
@@ -352,7 +366,7 @@ impl InSyncSets {
             // If this node has lost its own copy of a slot, the replicas have other keys and must not continue with
             // them.
             let continued = |(process, replica): (&NodeProcess, &Replica)| {
-                (*process, replica.in_sync.intersection(&unlogged.continued))
+                (*process, replica.states.slots(CopyState::is_in_sync).intersection(&unlogged.continued))
             };
             let replicas: Vec<(NodeProcess, SlotSet)> = self.replicas.iter().map(continued).collect();
             node.streams().adopt(&unlogged.all.intersection(&self.owned), &replicas);
@@ -361,7 +375,7 @@ impl InSyncSets {
         // A stopped member has no stream, but writes must still find its copies. The result of a comparison must find
         // the entry that started it, and not a later one with other slots.
         self.replicas.retain(|process, replica| {
-            processes.contains(process) || !replica.detached.is_empty() || replica.comparing.is_some()
+            processes.contains(process) || replica.states.any(CopyState::is_detached) || replica.is_comparing
         });
         if !unlogged.all.is_empty() {
             node.ownership().serve_logged(&unlogged.all);
@@ -380,27 +394,24 @@ impl InSyncSets {
                 replica.responsive_ns = self.node.clock().boot_ns();
             }
             let attached = streams.slots(*process);
-            let mut counted = replica.in_sync.union(&replica.proposed);
             // Replies wait for this replica although it has lost a copy (R6). A new copy at once would probably be lost
             // in the same way.
-            if !counted.is_subset(&attached) {
+            if !replica.states.slots(CopyState::may_be_in_sync).is_subset(&attached) {
                 replica.batches.note_loss(self.node.clock().mono_ns());
             }
-            // A new replica counts before it is proposed (R7). A stalled one need not count, because it will not be
-            // proposed, and it would only delay the replies.
-            if !replica.is_stalled {
-                counted = counted.union(&replica.joins.intersection(&attached));
-            }
+            let is_stalled = replica.is_stalled;
+            replica.apply_by(streams, [&replica.joins.clone(), &attached], |[is_planned, is_attached]| {
+                Some(CopyEvent::Stream { is_attached, is_stalled, is_planned })
+            });
+            let counted = replica.states.slots(CopyState::is_counted);
             streams.set_counted(*process, &counted);
-            changed =
-                changed.union(&counted.without(&replica.counted)).union(&replica.counted.without(&counted));
+            changed = changed
+                .union(&counted.without(&replica.published))
+                .union(&replica.published.without(&counted));
             awaited = awaited.union(&counted);
-            // A replica that did not count for a moment may lack a write that was acknowledged in that time.
-            let valid = counted.intersection(&attached);
-            replica.ready = replica.ready.intersection(&valid);
-            replica.waiting = replica.waiting.intersection(&valid);
-            replica.counted = counted;
+            replica.published = counted;
         }
+        invariant::check(awaited.is_subset(&self.owned), "replies wait only for the replicas of own slots");
         // Commands note their writes only while this is set. So it is set as soon as the slots should have replicas,
         // before the first one counts.
         replication
@@ -411,7 +422,7 @@ impl InSyncSets {
             nodes.extend(
                 self.replicas
                     .iter()
-                    .filter(|(_, replica)| replica.counted.contains(slot))
+                    .filter(|(_, replica)| replica.published.contains(slot))
                     .map(|(process, _)| process.id),
             );
             replication.set_replicas(slot, &nodes);

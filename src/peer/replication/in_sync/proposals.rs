@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::{InSyncSets, PERIOD_MS, Replica};
-use crate::node::Node;
+use crate::replication::streams::ReplicaStreams;
 use crate::table_client::SubmitError;
+use larder_cluster::copies::{CopyEvent, CopyState};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::TableChange;
@@ -35,21 +36,22 @@ impl InSyncSets {
             }
             let healthy =
                 if replica.is_stalled { SlotSet::default() } else { self.node.streams().slots(*process) };
-            let listed = replica.in_sync.union(&replica.proposed).without(&withheld);
+            let listed = replica.states.slots(CopyState::may_be_in_sync).without(&withheld);
             // Replies wait for a lost replica until it has left.
             is_urgent |= !listed.is_subset(&healthy);
             let leaves = replica.leaves.without(&to_compare);
-            let staying = replica.in_sync.union(&replica.joins).without(&leaves).intersection(&healthy);
-            let mut joining = replica.joins.intersection(&replica.ready);
+            let staying = replica
+                .states
+                .slots(CopyState::is_in_sync)
+                .union(&replica.joins)
+                .without(&leaves)
+                .intersection(&healthy);
+            let mut joining = replica.joins.intersection(&replica.states.slots(CopyState::may_join));
             // Compared copies are proposed together after the last batch, because each proposal would split a range.
-            if replica.resumed.is_empty() {
+            if !replica.states.any(CopyState::is_resumed) {
                 joining = joining.union(&replica.uncompared.without(&to_compare));
             }
             let joining = joining.intersection(&staying);
-            debug_assert!(
-                joining.is_subset(&replica.counted),
-                "replies wait for a replica before it is proposed (R7)"
-            );
             for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
                 let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
                 changes.push(ReplicaChange { replica, replica_incarnation, joins, slots: slots.to_ranges() });
@@ -68,10 +70,12 @@ impl InSyncSets {
         }
         self.log_lost_replicas();
         // The proposal may be accepted even if its response is lost, so it is recorded before it is sent.
-        for change in changes.iter().filter(|change| change.joins) {
-            let replica = self.replicas.entry(change.process()).or_default();
-            replica.proposed =
-                replica.proposed.union(&SlotSet::from_ranges(&change.slots).intersection(&replica.joins));
+        for change in changes.iter_mut().filter(|change| change.joins) {
+            let replica = self.replicas.entry(change.process()).or_insert_with_key(Replica::new);
+            let slots = SlotSet::from_ranges(&change.slots);
+            replica.apply(self.node.streams(), &slots, CopyEvent::Propose);
+            // A copy that must not be proposed has left the stream by now.
+            change.slots = slots.intersection(&self.node.streams().slots(replica.process)).to_ranges();
         }
         self.proposed_on = self.table.version;
         self.proposed_ns = now_ns;
@@ -91,12 +95,10 @@ impl InSyncSets {
 
     fn log_lost_replicas(&self) {
         for (process, replica) in &self.replicas {
+            let in_sync = replica.states.slots(CopyState::is_in_sync);
             let (lost, reason) = match replica.is_stalled {
-                true => (replica.in_sync.len(), "it does not keep up or does not respond"),
-                false => (
-                    replica.in_sync.without(&self.node.streams().slots(*process)).len(),
-                    "it needs a new copy",
-                ),
+                true => (in_sync.len(), "it does not keep up or does not respond"),
+                false => (in_sync.without(&self.node.streams().slots(*process)).len(), "it needs a new copy"),
             };
             if lost > 0 {
                 tracing::debug!(
@@ -110,14 +112,14 @@ impl InSyncSets {
 
 /// Finds the counted slots of which a replica has every acknowledged write. These are the writes from before it was
 /// counted, because replies to all later ones wait for it.
-pub(super) fn update_ready(node: &Node, process: NodeProcess, replica: &mut Replica) {
+pub(super) fn update_ready(streams: &ReplicaStreams, replica: &mut Replica) {
     // The positions stay fixed until the replica has reached them. Under steady writes it would never reach the newest
     // ones.
-    if replica.waiting.is_empty() {
-        replica.waiting = replica.counted.intersection(&replica.joins).without(&replica.ready);
-        replica.ready_at = node.streams().log_positions(&replica.waiting);
+    if !replica.states.any(|state| state == CopyState::CatchingUp) {
+        replica.mark = streams.log_positions(&replica.states.slots(|state| state == CopyState::Counted));
+        replica.apply_to_all(streams, CopyEvent::LogsMarked);
     }
-    if node.streams().has_applied(process, &replica.ready_at) {
-        replica.ready = replica.ready.union(&std::mem::take(&mut replica.waiting));
+    if streams.has_applied(replica.process, &replica.mark) {
+        replica.apply_to_all(streams, CopyEvent::MarkReached);
     }
 }

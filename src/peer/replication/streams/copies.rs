@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::ReplicaStreams;
+use crate::invariant;
 use crate::replication::error::TransferError;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -24,7 +25,7 @@ impl ReplicaStreams {
         let mut state = self.state.lock();
         let number = state.next_number();
         let earlier = state.copies.insert(to.id, number);
-        debug_assert!(earlier.is_none(), "first copies to one node take turns");
+        invariant::check(earlier.is_none(), "first copies to one node take turns");
         number
     }
 
@@ -40,7 +41,7 @@ impl ReplicaStreams {
         let mut state = self.state.lock();
         // The log begins under the lock of the streams. Otherwise its first changeset could be sealed and released before
         // the stream holds it.
-        debug_assert!(state.copies.contains_key(&to.id), "changesets are held only during a first copy");
+        invariant::check(state.copies.contains_key(&to.id), "changesets are held only during a first copy");
         let Some(first) = hand_to_log() else { return false };
         self.with_locked_stream(&mut state, to, |(stream, ..)| stream.hold(shard, first));
         state.joining.insert(to.id, slots.clone());

@@ -10,6 +10,8 @@
 //! After a failover the new owner starts without in-sync members, because the other replicas may have writes that
 //! it lacks. After a hand-over all copies are equal, so the former owner and the other replicas stay in sync.
 
+pub(super) mod batch;
+
 use serde::{Deserialize, Serialize};
 
 use super::entries::SlotEntry;
@@ -112,7 +114,9 @@ impl SlotTable {
         for replica in changes {
             let is_listed = |at: &usize| self.members[*at].process() == replica.process();
             let Some(index) = self.index_of(replica.replica).filter(is_listed) else { continue };
-            let is_present = self.members[index].is_present();
+            // The primary stops waiting for a proposed replica that it sees absent, so that must not join after its return.
+            let has_returned = self.members[index].joined_at > known;
+            let is_present = self.members[index].is_present() && !(has_returned && replica.joins);
             let change = |range: &mut SlotRange| {
                 let is_outdated = range.decided_at > known && range.decided_at != decided_at;
                 let is_possible = is_present || !replica.joins && range.in_sync.contains(&(index as u16));
@@ -234,6 +238,20 @@ mod tests {
         let (replica, replica_incarnation) = process(table.member(replica));
         let changes = vec![ReplicaChange { replica, replica_incarnation, joins, slots: vec![(slot, slot)] }];
         TableChange::SetInSync { id, incarnation, changes, known }
+    }
+
+    /// The primary has stopped waiting for the replica when it saw its absence.
+    #[test]
+    fn a_proposal_from_before_the_absence_of_its_replica_is_void() {
+        let mut table = replicated(3, 1);
+        let replica = member(2);
+        let has_copy = table.owned_slots(replica.id).union(&table.in_sync_slots(replica.id));
+        let slot = crate::slot_set::SlotSet::hash_slots().without(&has_copy).to_ranges()[0].0;
+        let delayed = proposal(&table, slot, replica.id, true, table.version);
+        let absence = absent(&table, &[2], MembershipState::Active, 10);
+        commit(&mut table, &absence);
+        commit(&mut table, &TableChange::Join(replica));
+        assert_eq!(table.apply(&delayed), Err(ChangeError::NoChange));
     }
 
     #[test]
