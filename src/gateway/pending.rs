@@ -280,7 +280,7 @@ impl PendingRequest {
     /// Writes the merged reply and the output that follows it. All parts must be done.
     pub(crate) fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
         // The mark of a provisional reply is for the gateway only, and no client could parse it.
-        debug_assert!(
+        assert!(
             self.parts.iter().all(|part| part.reply().is_some()),
             "a request replies when all its parts are done"
         );
@@ -321,7 +321,7 @@ impl PendingRequest {
         account: &Rc<Account>,
     ) -> bool {
         let Some(coverage) = &mut self.coverage else { return false };
-        debug_assert!(
+        assert!(
             self.parts.iter().all(|part| part.reply().is_some()),
             "a round ends when all its parts are done"
         );

@@ -320,7 +320,7 @@ impl Pipeline {
         raw: Option<&[u8]>,
     ) {
         let is_exclusive = plan.is_exclusive();
-        debug_assert!(
+        assert!(
             !is_exclusive || self.pending.is_empty(),
             "an exclusive request starts when all others are done"
         );

@@ -21,7 +21,7 @@ impl Pipeline {
         increment(&context.worker.hub.cluster.gateway.split_transactions);
         transaction::discard(&context.worker.hub, context.session);
         let parts = waves.pop_front().into_iter().flatten().map(RequestPart::from).collect();
-        debug_assert!(self.pending.is_empty(), "the waves belong to the first pending request");
+        assert!(self.pending.is_empty(), "the waves belong to the first pending request");
         self.later_waves = waves;
         self.send_request(
             context,
