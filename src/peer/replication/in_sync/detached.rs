@@ -58,7 +58,10 @@ impl InSyncSets {
         // A restored process keeps the state of its snapshot until a table lists it.
         let Some(own) = self.table.current_member(self.node.id(), self.node.incarnation()) else { return };
         let streams = self.node.streams();
-        let taken_over = self.node.ownership().taken_over();
+        // It takes a look at each slot, and matters only for inherited copies.
+        let has_inherited =
+            self.replicas.values().any(|replica| replica.states.any(|state| state == CopyState::Inherited));
+        let taken_over = if has_inherited { self.node.ownership().taken_over() } else { SlotSet::default() };
         let mut detached = SlotSet::default();
         let mut added = SlotSet::default();
         for (process, replica) in &mut self.replicas {
