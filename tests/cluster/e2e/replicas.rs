@@ -213,6 +213,7 @@ fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
     for _ in 0..2 {
         cluster.join_with(&["--cluster-zone", "west"]);
     }
+    cluster.wait_ok();
     let health = |cluster: &Cluster| cluster.connect(0).line("INFO health").text();
     cluster.wait("the zone is named", || health(&cluster).contains("1 of 3 voters would be left"));
     cluster.join_with(&["--cluster-zone", "north", "--cluster-weight", "0"]);
