@@ -64,6 +64,8 @@ pub struct State {
     comparison: Option<bool>,
     replica: Replica,
     has_forbidden_transition: bool,
+    /// The primary has seen that a new copy gets no changes, and still counts it.
+    waits_in_vain: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +86,8 @@ pub enum Action {
     Decide(Proposal),
     /// The table decides on another replica of the slot.
     DecideOther,
+    /// The table changes in another slot.
+    ChangeOtherSlot,
     Stop,
     Return,
 }
@@ -148,6 +152,8 @@ impl Copies {
             self.apply(state, CopyEvent::Write);
         }
         self.apply(state, CopyEvent::Stream { is_attached, is_stalled, is_planned: !table.is_listed });
+        state.waits_in_vain |=
+            (is_stalled || !is_attached) && state.copy.is_counted() && !state.copy.may_be_in_sync();
     }
 
     /// Does what the primary does together with an event.
@@ -185,6 +191,7 @@ impl Model for Copies {
             comparison: None,
             replica: Replica { is_attached: self.starts_in_sync, ..Replica::default() },
             has_forbidden_transition: false,
+            waits_in_vain: false,
         }]
     }
 
@@ -205,6 +212,7 @@ impl Model for Copies {
             (Action::Observe { is_stalled: true }, true),
             (Action::ProposeRemoval, copy.may_be_in_sync() || copy.is_detached()),
             (Action::DecideOther, has_room),
+            (Action::ChangeOtherSlot, has_room),
             (Action::Stop, has_room && !table.is_absent),
             (Action::Return, has_room && table.is_absent),
         ];
@@ -265,6 +273,7 @@ impl Model for Copies {
                 state.decide();
             }
             Action::DecideOther => state.decide(),
+            Action::ChangeOtherSlot => state.table.version += 1,
             Action::Stop => {
                 state.end_stream();
                 state.table.version += 1;
@@ -293,6 +302,12 @@ impl Model for Copies {
                     !(state.copy.is_counted() && state.replica.is_attached && state.replica.has_surplus)
                 },
             ),
+            Property::always("a new copy that gets no changes delays no reply", |_, state: &State| {
+                !state.waits_in_vain
+            }),
+            Property::always("a stopped member is neither counted nor compared", |_, state: &State| {
+                !state.known.is_absent || !state.copy.is_counted() && !state.copy.is_resumed()
+            }),
             Property::always("no transition is forbidden", |_, state: &State| {
                 !state.has_forbidden_transition
             }),
