@@ -199,6 +199,17 @@ fn under_its_own_name_an_error_is_the_exit_code() {
 }
 
 #[test]
+fn shutdown_succeeds_once_a_cluster_node_has_stopped() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.wait_ok();
+    let url = format!("redis://{}", cluster.address(0));
+    for (command, code) in [("SHUTDOWN", 0), ("PING", 1)] {
+        let finished = tool::run(Command::new(LARDER).args(["cli", "-u", &url, command]), b"");
+        assert_eq!(finished.status.code(), Some(code), "{command}: {}", finished.all());
+    }
+}
+
+#[test]
 fn the_prompt_shows_the_state_and_survives_a_lost_connection() {
     if !tool::is_installed("script", &["--version"]) {
         return;

@@ -17,6 +17,9 @@ use larder_client::topology::Topology;
 
 /// A blocking command or a subscription may wait for any time. Sockets need some limit, so this is a year.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+/// After SHUTDOWN, the server is checked this often, for about a minute.
+const SHUTDOWN_POLL: Duration = Duration::from_millis(50);
+const SHUTDOWN_POLLS_MAX: usize = 1200;
 /// Most redirects of one command. Nodes that disagree would send it in a circle.
 const REDIRECTS_MAX: usize = 16;
 /// The arguments of `HELLO 3 AUTH user password`. No other command that changes the session has more.
@@ -93,13 +96,24 @@ impl Session {
         format!("{address}{database}{transaction}> ")
     }
 
+    /// Waits until the server takes no clients. It closes the connection earlier, and a cluster node first hands its slots over.
+    fn await_shutdown(&self) -> anyhow::Result<()> {
+        for _ in 0..SHUTDOWN_POLLS_MAX {
+            if self.options.connect_for_commands().is_err() {
+                return Ok(());
+            }
+            std::thread::sleep(SHUTDOWN_POLL);
+        }
+        bail!("the server still takes clients a minute after SHUTDOWN; see its log for the progress")
+    }
+
     /// Sends a command, and prints its reply. After SUBSCRIBE or MONITOR, it prints messages until the connection ends.
     pub(crate) fn run(&mut self, words: &[Vec<u8>]) -> anyhow::Result<()> {
         let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
         self.connect()?;
         let reply = match self.call(words, &name) {
             // The server answers by closing the connection.
-            Err(_) if name == "shutdown" && self.options.connect_for_commands().is_err() => return Ok(()),
+            Err(_) if name == "shutdown" => return self.await_shutdown(),
             reply => reply?,
         };
         if self.options.fails_on_error
