@@ -1,7 +1,7 @@
 //! Invariants that a release checks, too.
 
-/// Ends the process unless an invariant of the node's own state holds. A panic would end only one task, and the node would keep its
-/// lease without that task's work. After its end, replicas take over. It is not for the input of other nodes.
+/// Aborts the process if an invariant of the node's own state is broken, so that its replicas take over. A panic would end only one
+/// task, and the node would keep renewing its lease. Never use this to validate a message, or another node could crash this one.
 #[track_caller]
 pub(crate) fn check(holds: bool, invariant: &str) {
     debug_assert!(holds, "{invariant}");

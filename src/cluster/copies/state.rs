@@ -12,7 +12,7 @@ pub enum CopyState {
     Absent,
     /// The stream has the slot, and replies wait for the replica (R7).
     Counted,
-    /// The primary waits until the replica has the writes from before that.
+    /// The primary waits until the replica has the writes from before it was counted.
     CatchingUp,
     /// The replica has every acknowledged write.
     Ready,

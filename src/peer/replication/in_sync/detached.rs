@@ -58,7 +58,7 @@ impl InSyncSets {
         // A restored process keeps the state of its snapshot until a table lists it.
         let Some(own) = self.table.current_member(self.node.id(), self.node.incarnation()) else { return };
         let streams = self.node.streams();
-        // It takes a look at each slot, and matters only for inherited copies.
+        // `taken_over` scans all slots, and only inherited copies depend on its result.
         let has_inherited =
             self.replicas.values().any(|replica| replica.states.any(|state| state == CopyState::Inherited));
         let taken_over = if has_inherited { self.node.ownership().taken_over() } else { SlotSet::default() };
