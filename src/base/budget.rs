@@ -247,6 +247,14 @@ impl Budget {
         (self.level.min(self.data) + wanted).min(self.limit + self.overdraft()).max(self.level)
     }
 
+    /// The level of a node that is [at its level](Self::is_at_level), after a primary's change has added `growth` to the copies;
+    /// negative if they have shrunk. So the node's own keys keep their room, until the timer decides whose debt the excess is.
+    pub fn level_after_change(&self, growth: i64) -> i64 {
+        // Only pressure holds a node below its limit. Any other one may use the room at once.
+        let floor = if self.level < self.limit { 0 } else { self.limit };
+        (self.level + growth).clamp(floor, self.limit + self.overdraft())
+    }
+
     /// Whether a new copy fits without an eviction. It may use the overdraft only if all `planned` copies fit into half of that.
     pub fn admits_copy(&self, bytes: i64, planned: i64) -> bool {
         // The data of a full node dips now and then. Copies that filled each dip would displace its keys little by little.
@@ -280,10 +288,15 @@ impl Budget {
         portion((self.excess() - self.leaving).max(0), surplus.max(0), all_surpluses)
     }
 
+    /// Whether the data has reached the level, apart from a dip.
+    pub fn is_at_level(&self) -> bool {
+        self.level - self.data <= self.allowance() / DIP_DIVISOR
+    }
+
     /// The level at which the data stops growing. It does not follow a mere dip, or each one would cost keys for as long as a
     /// replica reports pressure.
     pub fn level_without_growth(&self) -> i64 {
-        if self.level - self.data > self.allowance() / DIP_DIVISOR { self.data } else { self.level }
+        if self.is_at_level() { self.level } else { self.data }
     }
 
     /// One tick of the timer. `pressure` is the largest debt that a replica has reported since the last one.

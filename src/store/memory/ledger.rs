@@ -132,6 +132,12 @@ impl Ledger {
         self.level.fetch_max(self.budget().level_after_load(bytes), Relaxed);
     }
 
+    /// Applies [`Budget::level_after_change`].
+    pub(crate) fn follow_copies(&self, growth_bytes: i64) {
+        let budget = self.budget();
+        self.level.fetch_add(budget.level_after_change(growth_bytes) - budget.level, Relaxed);
+    }
+
     /// Records this node's [debt](Budget::debt) at another node. The data stops growing until a tick has passed without one.
     pub fn add_pressure(&self, bytes: u64) {
         if bytes == 0 {

@@ -17,6 +17,7 @@ use crate::db::put::NewValue;
 use crate::db::{Db, Found};
 use crate::entry::Metadata;
 use crate::key::Key;
+use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
 use crate::transfer::dirty_keys::MIGRATION_DB;
@@ -313,6 +314,14 @@ impl IncomingSlots {
         if self.is_copy { reclaimer.before_load(bytes) } else { reclaimer.before_change(bytes) }
     }
 
+    /// Releases a shard after a change, and keeps the node's own keys from paying for it. A copy in bulk has done that in advance.
+    fn release(&self, mut shard: ShardGuard<'_>) {
+        let keyspace = shard.keyspace;
+        if !self.is_copy && keyspace.evicts() && keyspace.ledger.budget().is_at_level() {
+            keyspace.ledger.follow_copies(shard.publish_usage());
+        }
+    }
+
     fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ApplyError> {
         let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
@@ -364,7 +373,9 @@ impl IncomingSlots {
             IncomingEntry { meta, attributes: attributes.as_attributes(), value: NewValue::Decoded(value) };
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        self.hidden_key(shard.db(MIGRATION_DB), &key)?.put(Some(entry), now_ms)
+        self.hidden_key(shard.db(MIGRATION_DB), &key)?.put(Some(entry), now_ms)?;
+        self.release(shard);
+        Ok(())
     }
 
     /// Appends a part of a large collection, and stores the collection once it is complete. A record of changed
@@ -397,7 +408,9 @@ impl IncomingSlots {
         }
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(non_empty_collection(meta, value), now_ms)
+        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(non_empty_collection(meta, value), now_ms)?;
+        self.release(shard);
+        Ok(())
     }
 
     /// Drops the parts of a key that now arrives whole.
@@ -447,7 +460,9 @@ impl IncomingSlots {
         }
         let incoming = value.and_then(|value| non_empty_collection(meta, value));
 
-        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(incoming, now_ms)
+        self.hidden_key(shard.db(MIGRATION_DB), key)?.put(incoming, now_ms)?;
+        self.release(shard);
+        Ok(())
     }
 
     /// Decodes short changes from the start of `records`, within the bounds and as long as they belong to one
@@ -516,6 +531,7 @@ impl IncomingSlots {
                 self.lost_keys.push(LostKey::from(&key));
             }
         }
+        self.release(guard);
         Ok(batch.encoded_bytes)
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use crate::support::client::Client;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, ClusterClient};
 use crate::support::invalidated_pages::{Flood, Site};
 use crate::support::server::{SetOnDrop, steady};
 
@@ -24,7 +24,8 @@ fn keep_keys_through_changes(flags: &[&str]) {
     assert!((WRITTEN_KEYS * 3 / 4..WRITTEN_KEYS).contains(&(keys as usize)), "{keys} keys fit");
     let is_over = AtomicBool::new(false);
     let written = AtomicUsize::new(0);
-    let mut writer = cluster.client();
+    // It learns each slot from a seed. A dead seed would fail writes to the other nodes, too, and in a pattern that loads the slots unevenly.
+    let mut writer = ClusterClient::new(vec![cluster.address(0), cluster.address(1)]);
     thread::scope(|scope| {
         let _end = SetOnDrop(&is_over);
         scope.spawn(|| {

@@ -28,13 +28,13 @@ use crate::transfer::slots::SlotRole;
 use crate::transfer::tests::large::{change_elements, source, write_queues};
 use crate::transfer::tests::writes::{any_key, change_key};
 use crate::transfer::tests::{
-    Entries, MIGRATING, START_MS, deliver, drain, each_shard, entries, flush, keyspace, migrating_slots,
+    Entries, MIGRATING, OWN, START_MS, deliver, drain, each_shard, entries, flush, keyspace, migrating_slots,
     send_all, set,
 };
 use crate::value::set::Set;
 use crate::value::{Thresholds, ValueType};
 use larder_base::rng::Rng;
-use larder_base::slot::Slot;
+use larder_base::slot::{Slot, slot_of};
 
 /// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each shard.
 struct Replica {
@@ -532,6 +532,30 @@ fn a_small_node_keeps_changesets_for_a_short_pause() {
         assert!(primary.lock(shard).seal().is_some());
     }
     assert_eq!(primary.lock(shard).changesets_from(first).map(|changesets| changesets.len()), Some(50));
+}
+
+#[test]
+fn the_writes_of_a_full_replica_do_not_pay_for_the_growth_of_its_copies() {
+    const VALUE: &[u8] = &[b'v'; 1_000];
+    let primary = keyspace(0, Policy::AllkeysLru, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 3), START_MS);
+    replica.incoming = IncomingSlots::of_hidden(migrating_slots());
+    replica.keyspace.set_limit_bytes(16 << 20);
+    let write = |keyspace: &Keyspace, tag: &str, number: usize| {
+        keyspace.reclaimer(0).before_write(0).expect("a victim");
+        set(keyspace, format!("{tag}{number}").as_bytes(), VALUE, ExpiryUpdate::Clear, START_MS);
+    };
+    for number in 0..20_000 {
+        write(&replica.keyspace, OWN, number);
+    }
+    let own_keys = |replica: &Replica| replica.keyspace.slot_len(slot_of(OWN.as_bytes()));
+    let before = own_keys(&replica);
+    for number in 20_000..21_000 {
+        write(&primary, MIGRATING[0], number);
+        replica.catch_up(&primary, START_MS);
+        write(&replica.keyspace, OWN, number);
+    }
+    assert!(own_keys(&replica).abs_diff(before) < 100, "{} of {before} keys", own_keys(&replica));
 }
 
 #[test]
