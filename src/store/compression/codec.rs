@@ -11,11 +11,11 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use siphasher::sip::SipHasher13;
 use zstd_safe::{CCtx, CDict, DCtx, DDict};
 
 use super::hot_values::HotAccount;
 use larder_base::clock::thread_cpu_ns;
-use larder_base::crc64::crc64;
 
 /// Longest string that is compressed. Zstandard may split a longer one into several blocks.
 pub(crate) const PLAIN_BYTES_MAX: usize = 128 * 1024 - 1;
@@ -179,7 +179,8 @@ impl Encoder {
         let charge = Charge::new(meter, tables.sizeof() + content.len());
         let dictionary = Arc::new(Dictionary {
             number,
-            checksum: crc64(content),
+            // The file with the dictionary has CRCs, too, so any change that passes them would pass another one.
+            checksum: SipHasher13::new().hash(content),
             content: content.into(),
             tables,
             charge,

@@ -44,6 +44,11 @@ impl ColdReads {
         &read.pending
     }
 
+    /// Whether a read of the present request has not ended yet.
+    pub fn are_pending(&self) -> bool {
+        self.reads.values().any(|read| !read.is_ahead && !read.pending.is_done())
+    }
+
     /// Drops the read of a value. Returns its memory, or 0 if there was none.
     pub fn remove(&mut self, value: &ColdValue) -> usize {
         let bytes = self.reads.remove(&value.stub.location).map_or(0, |read| read.bytes);

@@ -3,9 +3,10 @@
 use std::fs;
 
 use super::memory::{SMALL, fill};
-use super::{Disk, EAGER, KEYS, VALUE_BYTES, keys, verify, write, write_out};
+use super::{Disk, EAGER, KEYS, VALUE_BYTES, keys, value, verify, write, write_out};
 use crate::config::{larder, served};
 use crate::support::documents::{Kind, count, info};
+use crate::support::frame::Frame;
 use crate::support::server::{Server, reserve_port, wait_until};
 
 /// The error output of a server that does not start.
@@ -51,8 +52,8 @@ fn a_full_cache_keeps_its_keys_over_a_restart() {
     assert!(keys(&mut client) * 100 >= before * 99, "{before} keys before\n{}", server.output());
 }
 
-#[test]
-fn compressed_values_keep_their_dictionaries_over_a_restart() {
+/// The files of a stopped server whose values are compressed with a dictionary.
+fn stopped_with_dictionary() -> Disk {
     let disk = Disk::new();
     let (mut server, mut client) = disk.start(EAGER);
     // A dictionary of this mode has pieces of the strings in memory, so these values need it.
@@ -61,9 +62,46 @@ fn compressed_values_keep_their_dictionaries_over_a_restart() {
     client.check("CONFIG SET debug-compress-all yes", "OK");
     write(&mut client, "key:", 0..KEYS);
     assert!(count(&mut client, "flash_spilled_bytes") < KEYS * VALUE_BYTES);
+    // Some of those become too short for the disk. The second half of these keeps them long.
+    for number in 0..KEYS {
+        let long = value(number) + &value(KEYS + number);
+        assert_eq!(client.cmd(&["SET", &format!("long:{number}"), &long]).text(), "OK");
+    }
     assert!(server.terminate().success(), "{}", server.output());
+    disk
+}
+
+#[test]
+fn compressed_values_keep_their_dictionaries_over_a_restart() {
+    let disk = stopped_with_dictionary();
     let (_server, mut client) = disk.start(&[EAGER, &["--debug-compress-all", "yes"]].concat());
     assert_eq!(verify(&mut client, "key:", 0..KEYS), KEYS);
+}
+
+#[test]
+fn a_forged_dictionary_gives_misses_for_the_values_on_the_disk() {
+    const FIELD: &[u8] = b"larder-dictionary";
+    let disk = stopped_with_dictionary();
+    let path = disk.0.path().join("dump.rdb.restart");
+    let mut file = fs::read(&path).expect("a restart file");
+    // A CRC is linear, so the checksums of the file stay valid if the difference ends with its own CRC.
+    let mut difference = vec![1; 500];
+    difference.extend(larder::base::crc64::crc64(&difference).to_le_bytes());
+    for start in 0..file.len() {
+        if file[start..].starts_with(FIELD) {
+            for (byte, flipped) in file[start + 100..].iter_mut().zip(&difference) {
+                *byte ^= flipped;
+            }
+        }
+    }
+    fs::write(&path, file).expect("the forged file");
+    let (server, mut client) = disk.start(&[EAGER, &["--debug-compress-all", "yes"]].concat());
+    assert_eq!(keys(&mut client), 3 * KEYS, "the load notices nothing\n{}", server.output());
+    for number in 0..KEYS {
+        let reply = client.line(&format!("GET long:{number}"));
+        assert!(reply == Frame::Null || reply.text() == value(number) + &value(KEYS + number));
+    }
+    assert!(keys(&mut client) < 3 * KEYS, "no value has needed the dictionary");
 }
 
 #[test]
