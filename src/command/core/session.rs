@@ -208,7 +208,7 @@ pub struct PendingReads {
     pub granted_bytes: usize,
     /// The memory that the first request has taken, and how often its script has started again.
     pub(crate) request_bytes: usize,
-    pub(crate) restarts: usize,
+    pub(crate) restarts: u64,
     /// The records that its writes have moved into the store. They count twice in the ledger until its end.
     pub(crate) stored_bytes: usize,
 }

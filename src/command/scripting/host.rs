@@ -152,10 +152,10 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             outcome = self.check_slots_stable();
         }
         if self.cx.worker.has_flash
-            && self.script_run.may_restart()
+            && let Some(cost) = self.script_run.retry_cost(self.cx)
             && let Ok(None) = outcome
         {
-            outcome = match locks::cold_values::fetch_for_script(self.cx, command.spec, args) {
+            outcome = match locks::cold_values::fetch_for_script(self.cx, command.spec, args, cost) {
                 Err(_) if self.cx.must_retry => Err(run_control::ScriptStopReason::Restart),
                 fetched => Ok(fetched.err()),
             };

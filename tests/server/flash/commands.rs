@@ -117,6 +117,40 @@ fn only_a_script_that_has_written_waits_with_its_locks() {
 }
 
 #[test]
+fn a_long_script_starts_again_for_a_cold_value() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.with_cold_keys(&[]);
+    let script = "for _ = 1, 2e6 do end return {redis.call('GET', 'key:1'), redis.call('RPUSH', 'runs', 1)}";
+    assert_eq!(client.cmd(&["EVAL", script, "0"]).items(), [bulk(1), Frame::Integer(1)]);
+    assert_eq!((count(&mut client, "flash_disk_reads"), count(&mut client, "flash_blocking_reads")), (1, 0));
+}
+
+#[test]
+fn a_script_that_chooses_other_keys_in_each_run_ends() {
+    let disk = Disk::new();
+    let (_server, mut client) = disk.start(&[super::EAGER, &["--maxmemory-clients", "8mb"]].concat());
+    super::write(&mut client, "key:", 0..5_000);
+    super::write_out(&mut client);
+    let script = "local sum = 0 for _ = 1, 50 do sum = sum + #redis.call('GET', redis.call('RANDOMKEY')) end return sum";
+    assert_eq!(client.cmd(&["EVAL", script, "0"]), Frame::Integer(50 * super::VALUE_BYTES as i64));
+}
+
+#[test]
+fn a_restricted_user_reads_only_its_own_cold_values() {
+    let disk = Disk::new();
+    let (server, mut client) = disk.with_cold_keys(&[]);
+    client.check("ACL SETUSER reader on >secret %R~key:1 +@read +eval", "OK");
+    let mut reader = server.connect();
+    reader.check("AUTH reader secret", "OK");
+    assert!(reader.line("MGET key:1 key:2").is_error());
+    assert!(reader.cmd(&["EVAL", "return redis.call('GET', 'key:2')", "0"]).is_error());
+    assert_eq!(count(&mut client, "flash_disk_reads"), 0);
+    reader.send_raw(b"GET key:1\r\nGET key:2\r\n");
+    assert_eq!(reader.reply(), bulk(1));
+    assert!(reader.reply().is_error());
+}
+
+#[test]
 fn a_client_that_waits_for_a_fill_gets_it_from_the_disk() {
     let disk = Disk::new();
     let (server, mut client) = disk.with_cold_keys(&[]);

@@ -33,7 +33,8 @@ use larder_store::flash::PendingRead;
 use larder_store::flash::stub::{Cold, ColdValue};
 
 /// A script that has started again so often waits in place. It may choose other keys in each run, and would then never end.
-const RESTARTS_MAX: usize = 256;
+/// A long run counts as several, because each one holds its shards, too.
+const RESTARTS_MAX: u64 = 256;
 /// The error of a key that became protected on the disk. A request that is retried returns it, too, but does not reply.
 const NO_ANSWER: Error =
     Error::Fixed("ERR the value is on the flash disk, which does not answer; try again later");
@@ -165,14 +166,16 @@ fn lacking_bytes(session: &Session, values: &ColdValues) -> usize {
 /// Takes the memory for new reads, or lets the connection wait for it.
 fn take_memory(cx: &mut Cx<'_>, values: &ColdValues) -> Result<(), Error> {
     let bytes = lacking_bytes(cx.session, values);
+    // A script that starts again passes its earlier values first, and needs its grant for a later one.
+    if bytes == 0 {
+        return Ok(());
+    }
     let max_bytes = max_bytes(cx);
     // The session of an import has no connection that could ask.
     let is_free = bytes <= free_bytes(cx.hub, cx.worker.config()) || cx.session.is_internal();
     let pending = cx.session.cold_reads.get_or_insert_default();
     let is_granted = bytes <= std::mem::take(&mut pending.granted_bytes);
-    if pending.request_bytes + bytes > max_bytes
-        || bytes > 0 && cx.session.reply_memory == ReplyMemory::Refused
-    {
+    if pending.request_bytes + bytes > max_bytes || cx.session.reply_memory == ReplyMemory::Refused {
         return Err(NO_ROOM);
     }
     if !is_free && !is_granted {
@@ -287,6 +290,10 @@ pub(crate) fn call(
 
 /// Reads the values of the keys that a script declares.
 fn fetch_declared(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+    // Another run would only get as far as the last one.
+    if cx.session.cold_reads.as_ref().is_some_and(|pending| pending.reads.are_pending()) {
+        return Err(retry(cx));
+    }
     let fetched = fetch(cx, &find(cx, spec, args));
     // It may only delete them, so the error waits for its first read.
     if fetched == Err(NO_ROOM) {
@@ -327,19 +334,19 @@ pub(crate) fn fetch_for_transaction<'r>(
     fetch(cx, &values).map_err(|error| Error::exec_aborted_by(&error))
 }
 
-/// Reads the values for the next command of a script that can start again.
+/// Reads the values for the next command of a script that can start again, which counts as `cost` restarts.
 ///
 /// # Errors
 /// As [`call`].
 #[inline(never)]
-pub(crate) fn fetch_for_script(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn fetch_for_script(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>, cost: u64) -> Result<(), Error> {
     if cx.session.cold_reads.as_ref().is_some_and(|pending| pending.restarts >= RESTARTS_MAX) {
         return Ok(());
     }
     cx.data.db = cx.session.db;
     let values = find(cx, spec, args);
     if lacking_bytes(cx.session, &values) > 0 {
-        cx.session.cold_reads.get_or_insert_default().restarts += 1;
+        cx.session.cold_reads.get_or_insert_default().restarts += cost;
     }
     fetch(cx, &values)
 }
