@@ -9,6 +9,7 @@
 //! crc64    checksum of DUMP and RDB files    file         creates files with safe modes
 //! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
 //! rules/   options for keys with a prefix    budget       the rules of memory
+//!                                            invariant    checks that a release makes, too
 //! ```
 #![warn(unreachable_pub)]
 
@@ -19,6 +20,7 @@ pub mod crc64;
 pub mod file;
 pub mod format;
 pub mod glob;
+pub mod invariant;
 pub mod limits;
 pub mod lock;
 pub mod num;

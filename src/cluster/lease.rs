@@ -1,4 +1,4 @@
-//! Leases, leader side: records the last grant to each process, and finds the leases that have certainly
+//! Leases: the leader records the last grant to each process, and finds the leases that have certainly
 //! expired.
 //!
 //! The rules are those of `src/cluster/README.md`. A node counts its lease from the time when it *sent* the
@@ -14,16 +14,36 @@
 //! every leader knows how long the grants of all others last.
 
 use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::id::NodeId;
-use crate::slot_table::{Member, SlotTable};
+use crate::slot_table::{Member, SlotTable, TableVersion};
+use larder_base::invariant;
 
 /// Added to a lease, with 10 % for different clock rates, before its holder is declared dead.
 const MARGIN_NS: u64 = 50_000_000;
 
+/// A granted lease, as its holder sees it. Times are on the holder's clock.
+#[derive(Clone, Copy, Debug)]
+pub struct Lease {
+    /// When the holder sent its request.
+    pub requested_ns: u64,
+    pub duration_ns: u64,
+    /// The leader's slot table at the grant.
+    pub table: TableVersion,
+}
+
+impl Lease {
+    /// Its end (R1). `None` if the holder has `installed` an earlier table than the leader (R3), or one of another generation.
+    pub fn end_ns(self, installed: TableVersion) -> Option<u64> {
+        let is_valid = installed.generation == self.table.generation && installed >= self.table;
+        is_valid.then(|| self.requested_ns.saturating_add(self.duration_ns))
+    }
+}
+
 /// Lease grants of one leadership.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseTable {
     /// Duration of the leader's own leases.
     lease_ns: u64,
@@ -34,7 +54,7 @@ pub struct LeaseTable {
 }
 
 /// The last grant to a member since it has joined or returned.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct LeaseGrant {
     /// [`Member::joined_at`].
     joined_at: u64,
@@ -45,6 +65,14 @@ struct LeaseGrant {
     inherited_ns: Option<u64>,
     /// The member was declared dead. It gets no lease again, because its slots may be reassigned at any moment.
     is_expired: bool,
+}
+
+/// For the model checker. A version stands for its table.
+impl Hash for LeaseTable {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Self { lease_ns, table, granted, paused_ns } = self;
+        (lease_ns, table.full_version(), granted, paused_ns).hash(hasher);
+    }
 }
 
 impl LeaseTable {
@@ -146,7 +174,13 @@ impl LeaseTable {
     pub fn expire(&mut self, now_ns: u64) -> Vec<Member> {
         let expired: Vec<Member> = self.without_grant(now_ns, 2).cloned().collect();
         for member in &expired {
-            self.granted.entry(member.id).and_modify(|grant| grant.is_expired = true);
+            if let Some(grant) = self.granted.get_mut(&member.id) {
+                invariant::check(
+                    now_ns > grant.granted_at_ns + member.lease_ns(),
+                    "a node is declared dead only after its lease (R4)",
+                );
+                grant.is_expired = true;
+            }
         }
         expired
     }

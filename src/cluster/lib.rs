@@ -7,7 +7,7 @@
 //! - [`id`]: ids of nodes and clusters.
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
 //! - [`slot_table`]: members, the owners and replicas of slots, and the changes that Raft replicates.
-//! - [`copies`]: the state of each replica's copy of a slot, as its primary knows it.
+//! - [`copies`]: the state of each replica's copy of a slot, at the primary and at the replica.
 //! - [`slot_set`]: sets of slots.
 //! - [`generation`]: numbers of recoveries after the loss of most voters.
 //! - [`placement`]: the owner that each slot should have.

@@ -7,7 +7,7 @@ use larder_cluster::id::NodeId;
 
 /// The reason why an attempt has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// The request has not run, because this other node owns the slot.
     Moved(NodeId),
     /// It has not run, because a script holds the slot.
@@ -24,7 +24,7 @@ pub(crate) enum Failure {
 
 /// What a second run of a request would do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestClass {
+pub enum RequestClass {
     Read,
     /// A pop that waits for an element. One that it has just taken is lost either way, and its client would send it again.
     BlockedWrite,
@@ -42,7 +42,7 @@ pub(crate) enum RequestClass {
 
 /// What the gateway does with the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
     /// Sends it to this node at once.
     Redirect(NodeId),
     /// Sends it on a link for scripts, where it can wait for the slot.
@@ -59,8 +59,8 @@ pub(crate) enum Action {
     Close,
 }
 
-/// The table.
-pub(crate) fn action(failure: Failure, class: RequestClass) -> Action {
+/// The table. `tests/cluster/model/retries.rs` explores it.
+pub fn action(failure: Failure, class: RequestClass) -> Action {
     use Failure::{Busy, Late, Lost, Moved, NotServed, TimedOut};
     use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Unrepeatable, Watched};
     match (failure, class) {

@@ -39,7 +39,7 @@ mod abandoned;
 mod account;
 mod call;
 mod context;
-mod failure;
+pub mod failure;
 mod feeds;
 mod link;
 mod local;

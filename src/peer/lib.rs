@@ -26,7 +26,6 @@
 //! - `witnesses`: asks the members whether the answer of a replica may go to a client
 //! - `links`: finds the members that this node cannot reach, and reports them
 //! - `events`: records the events of the cluster
-//! - `invariant`: checks that a release makes, too
 //! - `task_yield`: cooperative yielding during long work
 //! - `tick`: the common tick of the periodic tasks
 //! - `dispatch`: handles the requests of other nodes
@@ -37,7 +36,6 @@ pub mod control;
 mod dispatch;
 mod events;
 pub mod gossip;
-mod invariant;
 mod leader_hint;
 mod lease;
 mod links;

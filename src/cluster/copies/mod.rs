@@ -1,43 +1,53 @@
-//! The copies that one replica has of a primary's slots. Each slot is in exactly one [state](CopyState).
+//! The copies of slots, as state machines. Each slot is in exactly one state.
+//!
+//! - `state`: a replica's copy, as its primary knows it
+//! - `local`: this node's own copy
+//! - `machine`: what both have in common
 
+mod local;
+mod machine;
 mod state;
 
 use std::collections::BTreeMap;
 
 use crate::slot_set::SlotSet;
+use larder_base::invariant;
+use larder_base::slot::ALL_SLOTS_COUNT;
 
-pub use state::{CopyEvent, CopyState, ForbiddenTransition, Liveness, TableFacts};
+pub use local::{LocalCopy, LocalEvent};
+pub use machine::{ForbiddenTransition, StateMachine};
+pub use state::{CopyEvent, CopyState, Liveness, TableFacts};
 
 /// The slots in each state that has any.
 #[derive(Clone, Debug)]
-pub struct CopyStates(BTreeMap<CopyState, Box<SlotSet>>);
+pub struct CopyStates<State>(BTreeMap<State, Box<SlotSet>>);
 
-/// What the primary must do after an event.
+/// What the node must do after an event.
 #[derive(Debug, Default)]
 #[must_use]
-pub struct Effects {
-    /// Slots to take out of the replica's stream.
-    pub leaving_stream: SlotSet,
-    /// Transitions to report. Their slots are in the state of [`ForbiddenTransition::fallback`].
-    pub forbidden: Vec<ForbiddenTransition>,
+pub struct Effects<State> {
+    /// Slots that [need a cleanup](StateMachine::needs_cleanup).
+    pub cleanup: SlotSet,
+    /// Transitions to report. Their slots are in the state of [`StateMachine::fallback`].
+    pub forbidden: Vec<ForbiddenTransition<State>>,
 }
 
-impl Default for CopyStates {
+impl<State: StateMachine> Default for CopyStates<State> {
     fn default() -> Self {
-        Self(BTreeMap::from([(CopyState::Absent, Box::new(SlotSet::all()))]))
+        Self(BTreeMap::from([(State::default(), Box::new(SlotSet::all()))]))
     }
 }
 
-impl CopyStates {
+impl<State: StateMachine> CopyStates<State> {
     /// The slots in the selected states.
-    pub fn slots(&self, is_selected: impl Fn(CopyState) -> bool) -> SlotSet {
+    pub fn slots(&self, is_selected: impl Fn(State) -> bool) -> SlotSet {
         let mut selected = self.0.iter().filter(|(state, _)| is_selected(**state)).map(|(_, slots)| &**slots);
         let first = selected.next().cloned().unwrap_or_default();
         selected.fold(first, |all, slots| all.union(slots))
     }
 
     /// Whether any slot is in a selected state.
-    pub fn any(&self, is_selected: impl Fn(CopyState) -> bool) -> bool {
+    pub fn any(&self, is_selected: impl Fn(State) -> bool) -> bool {
         self.0.keys().any(|state| is_selected(*state))
     }
 
@@ -45,33 +55,38 @@ impl CopyStates {
     pub fn apply<const N: usize>(
         &mut self,
         facts: [&SlotSet; N],
-        event_of: impl Fn([bool; N]) -> Option<CopyEvent>,
-    ) -> Effects {
+        event_of: impl Fn([bool; N]) -> Option<State::Event>,
+    ) -> Effects<State> {
         let mut effects = Effects::default();
         let mut moved = Vec::new();
         for (&from, slots) in &mut self.0 {
             for case in 0..1_usize << N {
                 let are_true = std::array::from_fn(|fact| case >> fact & 1 != 0);
-                let Some(next) =
-                    event_of(are_true).map(|event| from.next(event)).filter(|next| *next != Ok(from))
-                else {
+                let Some(event) = event_of(are_true) else { continue };
+                let next = from.next(event);
+                if next == Ok(from) {
                     continue;
-                };
+                }
                 let Some(part) = select(slots, facts, are_true) else { continue };
-                let to = next.unwrap_or_else(ForbiddenTransition::fallback);
+                let to = next.unwrap_or(from.fallback());
                 effects.forbidden.extend(next.err());
-                if next.is_err() || from.leaves_stream(to) {
-                    effects.leaving_stream = effects.leaving_stream.union(&part);
+                if next.is_err() || from.needs_cleanup(event, to) {
+                    effects.cleanup = effects.cleanup.union(&part);
                 }
                 **slots = slots.without(&part);
                 moved.push((to, part));
             }
+        }
+        if moved.is_empty() {
+            return effects;
         }
         for (to, part) in moved {
             let slots = self.0.entry(to).or_default();
             **slots = slots.union(&part);
         }
         self.0.retain(|_, slots| !slots.is_empty());
+        let slot_count: usize = self.0.values().map(|slots| slots.len()).sum();
+        invariant::check(slot_count == ALL_SLOTS_COUNT, "each slot is in exactly one state");
         effects
     }
 }
@@ -90,12 +105,23 @@ fn select<const N: usize>(slots: &SlotSet, facts: [&SlotSet; N], are_true: [bool
 
 #[cfg(test)]
 mod tests {
-    use super::{CopyEvent, CopyState, CopyStates, ForbiddenTransition, SlotSet};
+    use super::{CopyEvent, CopyState, CopyStates, ForbiddenTransition, LocalCopy, LocalEvent, SlotSet};
+
+    #[test]
+    fn a_partial_copy_is_purged_instead_of_served() {
+        let mut states = CopyStates::<LocalCopy>::default();
+        let partial = SlotSet::from_ranges(&[(5, 9)]);
+        let begin = |[is_selected]: [bool; 1]| is_selected.then_some(LocalEvent::BeginCopy);
+        assert!(states.apply([&partial], begin).cleanup.is_empty());
+        let effects = states.apply([], |[]| Some(LocalEvent::TakeOver));
+        assert_eq!((effects.forbidden.len(), effects.cleanup), (1, partial));
+        assert!(!states.any(LocalCopy::is_stored));
+    }
 
     #[test]
     fn a_forbidden_transition_ends_only_the_stream_of_its_slots() {
         let range = |start, end| SlotSet::from_ranges(&[(start, end)]);
-        let mut states = CopyStates::default();
+        let mut states = CopyStates::<CopyState>::default();
         let stream = |[is_attached, is_planned]: [bool; 2]| {
             Some(CopyEvent::Stream { is_attached, is_stalled: false, is_planned })
         };
@@ -105,7 +131,7 @@ mod tests {
             effects.forbidden,
             [ForbiddenTransition { from: CopyState::Counted, to: CopyState::Proposed }]
         );
-        assert_eq!(effects.leaving_stream, range(5, 6));
+        assert_eq!(effects.cleanup, range(5, 6));
         assert_eq!(states.slots(CopyState::may_be_in_sync), range(5, 6));
         assert_eq!(states.slots(CopyState::is_counted), range(5, 9));
     }

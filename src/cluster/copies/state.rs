@@ -5,10 +5,13 @@
 
 use std::fmt;
 
+use super::machine::{ForbiddenTransition, StateMachine};
+
 /// The state of a copy; see the module.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CopyState {
     /// There is no copy that matters. A first copy may be under way.
+    #[default]
     Absent,
     /// The stream has the slot, and replies wait for the replica (R7).
     Counted,
@@ -104,21 +107,6 @@ pub enum CopyEvent {
     },
 }
 
-/// An event that must not occur in the state of its copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ForbiddenTransition {
-    pub from: CopyState,
-    /// The state that the event has asked for.
-    pub to: CopyState,
-}
-
-impl ForbiddenTransition {
-    /// The state that is safe instead, without a stream. Replies wait until the table has removed the copy, which is then made anew.
-    pub fn fallback(self) -> CopyState {
-        if self.from.is_detached() { CopyState::Missed } else { CopyState::Proposed }
-    }
-}
-
 impl CopyState {
     /// Whether replies wait until the replica has their writes.
     pub fn is_counted(self) -> bool {
@@ -160,17 +148,28 @@ impl CopyState {
         !self.may_be_in_sync() && !self.is_detached()
     }
 
-    /// Whether the slot must leave the stream with this transition. A copy that was not compared would pass for a complete first
-    /// copy there.
-    pub fn leaves_stream(self, next: Self) -> bool {
-        self.is_resumed() && !next.is_resumed() && next != Self::InSync
+    fn after_table(self, table: TableFacts) -> Self {
+        let TableFacts { is_listed, is_same_epoch, is_undecided, is_present } = table;
+        match self {
+            // A comparison is void once its member has stopped again.
+            Self::Resumed | Self::Comparing if is_listed && is_same_epoch && !is_present => Self::Detached,
+            _ if is_listed && is_same_epoch && self.is_detached() => self,
+            _ if is_listed && self.is_counted() => Self::InSync,
+            _ if is_listed => Self::Inherited,
+            // A copy belongs to one epoch (R5).
+            _ if !is_same_epoch || !is_present => Self::Absent,
+            // Any later decision on the slot voids the proposal. Until then it may still add the replica.
+            Self::Proposed if !is_undecided => Self::Ready,
+            Self::Counted | Self::CatchingUp | Self::Ready | Self::Proposed => self,
+            _ => Self::Absent,
+        }
     }
+}
 
-    /// The state after an event. Most events concern only some states, and leave the others as they are.
-    ///
-    /// # Errors
-    /// The primary has done what this state does not allow.
-    pub fn next(self, event: CopyEvent) -> Result<Self, ForbiddenTransition> {
+impl StateMachine for CopyState {
+    type Event = CopyEvent;
+
+    fn next(self, event: CopyEvent) -> Result<Self, ForbiddenTransition<Self>> {
         let forbidden = |to| Err(ForbiddenTransition { from: self, to });
         Ok(match (self, event) {
             (Self::Counted | Self::CatchingUp | Self::Ready, CopyEvent::Table(table))
@@ -220,20 +219,13 @@ impl CopyState {
         })
     }
 
-    fn after_table(self, table: TableFacts) -> Self {
-        let TableFacts { is_listed, is_same_epoch, is_undecided, is_present } = table;
-        match self {
-            // A comparison is void once its member has stopped again.
-            Self::Resumed | Self::Comparing if is_listed && is_same_epoch && !is_present => Self::Detached,
-            _ if is_listed && is_same_epoch && self.is_detached() => self,
-            _ if is_listed && self.is_counted() => Self::InSync,
-            _ if is_listed => Self::Inherited,
-            // A copy belongs to one epoch (R5).
-            _ if !is_same_epoch || !is_present => Self::Absent,
-            // Any later decision on the slot voids the proposal. Until then it may still add the replica.
-            Self::Proposed if !is_undecided => Self::Ready,
-            Self::Counted | Self::CatchingUp | Self::Ready | Self::Proposed => self,
-            _ => Self::Absent,
-        }
+    /// Replies wait until the table has removed the copy, which is then made anew.
+    fn fallback(self) -> Self {
+        if self.is_detached() { Self::Missed } else { Self::Proposed }
+    }
+
+    /// The slot must leave the stream. A copy that was not compared would pass for a complete first copy there.
+    fn needs_cleanup(self, _: CopyEvent, next: Self) -> bool {
+        self.is_resumed() && !next.is_resumed() && next != Self::InSync
     }
 }

@@ -284,6 +284,12 @@ impl SlotTable {
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
         self.version += 1;
+        // Not in a release: all voters apply the same change, and would abort together at each start.
+        debug_assert_eq!(self.validate(), Ok(()));
+        debug_assert!(
+            self.ranges.iter().all(|range| range.continues <= range.epoch && range.epoch <= self.version),
+            "an epoch begins with a version, and continues an earlier one"
+        );
         Ok(self.version)
     }
 

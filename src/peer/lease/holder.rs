@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use crate::node::Node;
 use crate::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, voters_digest};
 use crate::tick;
+use larder_cluster::lease::Lease;
 use larder_hub::cluster::counters::increment;
 
 /// Maximum number of slot tables installed during one attempt.
@@ -116,10 +117,10 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
                     tables.install(table);
                 }
                 let installed = node.ownership().table().full_version();
-                // A later generation, installed since the request, voids the lease.
-                if installed.generation == table_version.generation && installed >= table_version {
+                let granted = Lease { requested_ns, duration_ns: lease_ns, table: table_version };
+                if let Some(end_ns) = granted.end_ns(installed) {
                     node.hub().settings_installer.confirm(node.hub(), &node.ownership().table());
-                    node.hub().cluster.router.extend_lease(requested_ns + lease_ns);
+                    node.hub().cluster.router.extend_lease(end_ns);
                     return true;
                 }
             }

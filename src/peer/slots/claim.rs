@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::invariant;
 use crate::slots::ownership::SlotOwnership;
 use crate::slots::replica_slots::CopiesOf;
+use larder_base::invariant;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 

@@ -1,21 +1,15 @@
-//! State of the copies that this node has of other nodes' slots. [`replica_slots`](super::replica_slots) changes it.
+//! State of the copies that this node has of other nodes' slots. [`replica_slots`](super::replica_slots) reports the events to it.
 
-use larder_base::slot::Slot;
+use std::fmt::Display;
+
+use larder_cluster::copies::{CopyStates, ForbiddenTransition, LocalCopy};
+use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 
-/// The slots with copies, by condition.
+/// The copies of this node.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// Copies that belong to the owner and epoch in the current slot table.
-    pub replica_slots: SlotSet,
-    /// Replica slots with all keys, to which changes can be applied.
-    pub complete: SlotSet,
-    /// Complete copies that their primary is handing over to this node.
-    pub arriving: SlotSet,
-    /// Slots that this node has given back for lack of a copy, and has not copied since.
-    pub given_back: SlotSet,
-    /// Copies that have missed changes. A later copy needs only their difference.
-    pub outdated: SlotSet,
+    pub states: CopyStates<LocalCopy>,
     /// Slots in which an atomic batch was applied in part. Clients do not read them before its end.
     pub in_batch: SlotSet,
     /// Slots of which this node should be a replica.
@@ -24,13 +18,11 @@ pub(super) struct Copies {
     pub revision: u64,
 }
 
-impl Copies {
-    /// Turns the copy of a slot into the node's own keys. Returns whether there was one.
-    pub(crate) fn take(&mut self, slot: Slot) -> bool {
-        let is_complete = self.complete.contains(slot);
-        for set in [&mut self.replica_slots, &mut self.complete, &mut self.arriving, &mut self.given_back] {
-            set.remove(slot);
-        }
-        is_complete
+/// Logs the transitions that the copies on a node must not make. A test fails on them.
+pub(crate) fn report_forbidden(node: NodeId, transitions: &[ForbiddenTransition<impl Display>]) {
+    for ForbiddenTransition { from, to } in transitions {
+        let message = format!("a copy on node {} must not change from {from} to {to}", node.short());
+        tracing::error!("{message}, so it is made anew; please report this");
+        debug_assert!(false, "{message}");
     }
 }

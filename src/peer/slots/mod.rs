@@ -11,7 +11,7 @@
 
 pub mod claim;
 pub mod client_notices;
-mod copies;
+pub(crate) mod copies;
 mod eviction_delay;
 pub mod ownership;
 pub mod pause;

@@ -23,12 +23,13 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 
-use crate::invariant;
 use crate::slots::client_notices::SlotLossNotifier;
 use crate::slots::copies::Copies;
 use crate::slots::eviction_delay::EvictionDelay;
+use larder_base::invariant;
 use larder_base::lock::Mutex;
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
+use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::id::{ClusterId, NodeProcess};
 use larder_cluster::routing::RoutingView;
 use larder_cluster::saved_node::SavedNode;
@@ -257,20 +258,22 @@ impl SlotOwnership {
         // The withheld slots are determined again below. Those that have another owner now were given back.
         let given_back =
             std::mem::take(&mut state.withheld).without(&view.table.owned_slots(self.process.id));
-        state.copies.given_back = state.copies.given_back.union(&given_back);
+        self.apply(state, &given_back, LocalEvent::GiveBack);
+        let given_back = state.copies.states.slots(|copy| copy == LocalCopy::GivenBack);
+        let complete = state.copies.states.slots(LocalCopy::is_complete);
+        let mut arrived = Vec::new();
         // A table that lists an earlier process of this node gives it nothing to serve, unless it has that one's snapshot.
         let has_keys = view.table.lists(self.process) || state.predecessor.is_some();
         let may_serve = |member: &Member| member.is_present() || member.is_awaited();
         for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
-                    let lacks_copy =
-                        has_keys && range.continues != 0 && !state.copies.complete.contains(slot);
+                    let lacks_copy = has_keys && range.continues != 0 && !complete.contains(slot);
                     // Served empty, the slot would make its replicas drop the last keys (R18). But if it was given back
                     // and has come here again, no in-sync member had the keys, and it would circle for ever.
                     if lacks_copy
                         && view.table.in_sync_members(range).any(may_serve)
-                        && !state.copies.given_back.contains(slot)
+                        && !given_back.contains(slot)
                     {
                         state.withheld.insert(slot);
                         continue;
@@ -280,17 +283,25 @@ impl SlotOwnership {
                     if busy.contains(slot) {
                         continue;
                     }
-                    self.take_over(state, slot, range);
+                    arrived.push((slot, range));
+                } else {
+                    ready.insert(slot);
                 }
+            }
+        }
+        self.apply(state, &arrived.iter().map(|(slot, _)| *slot).collect(), LocalEvent::TakeOver);
+        for (slot, range) in arrived {
+            // A forbidden transition has the keys purged first.
+            if !state.dirty.contains(slot) {
+                self.take_over(state, slot, range, complete.contains(slot));
                 ready.insert(slot);
             }
         }
         ready.without(&state.paused).without(&state.unlogged.all)
     }
 
-    fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange) {
+    fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange, has_copy: bool) {
         state.epochs[usize::from(slot.number())] = range.epoch;
-        let has_copy = state.copies.take(slot);
         // With replicas, the keys stay hidden until `serve_logged`, so that none is evicted before the log has begun.
         // The replicas would keep such a key, and a later DEL would find nothing to log.
         if has_copy && range.in_sync == NO_REPLICAS {

@@ -7,8 +7,9 @@
 
 use std::sync::Arc;
 
-use crate::invariant;
+use crate::slots::copies::report_forbidden;
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
+use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
@@ -50,24 +51,20 @@ impl SlotOwnership {
             unchanged = unchanged.intersection(&is_agreed);
             continued = continued.intersection(&is_agreed);
         }
-        let copies = &mut state.copies;
         // Only the owner and the in-sync members are known to have the keys with which the new epoch begins.
         let continued = continued.intersection(&owned.union(&in_sync));
-        // After a hand-over, the keys of the former owner are a complete copy (R16).
-        let demoted = lost.intersection(&continued);
-        for slot in demoted.iter() {
+        for slot in lost.intersection(&continued).iter() {
             self.hub.keyspace.set_replica_slot(slot, true);
         }
-        copies.replica_slots = copies.replica_slots.union(&demoted);
-        copies.complete = copies.complete.union(&demoted);
-        // An incomplete copy ends with its epoch, because the new owner does not continue it.
-        let carried = copies.complete.intersection(&continued);
-        let valid = copies.replica_slots.intersection(&unchanged).union(&carried);
-        let expected = expected_slots(&table, id).intersection(&unchanged);
-        copies.arriving = copies.arriving.intersection(&expected);
-        let ended = copies.replica_slots.union(lost).without(&valid);
-        self.retire(state, &ended);
-        self.purge_outdated(state, &owned);
+        let facts = [&unchanged.without(lost), &continued, lost, &expected_slots(&table, id)];
+        self.apply_by(state, facts, |[is_unchanged, is_continued, was_owner, is_expected]| {
+            Some(if is_unchanged {
+                LocalEvent::SameEpoch { is_expected }
+            } else {
+                LocalEvent::NewEpoch { is_continued, was_owner }
+            })
+        });
+        self.purge_needless(state);
     }
 
     /// Begins the copies of the databases that were unused `before`, if this process is their owner or in sync. It has
@@ -82,49 +79,70 @@ impl SlotOwnership {
         let new = table.used_databases().without(&before.used_databases()).intersection(&held);
         let keyspace = &self.hub.keyspace;
         // A recovery may have made a database unused again. Its old keys are no valid copy.
-        for slot in new.without(&state.claimed).iter().filter(|slot| keyspace.slot_len(*slot) == 0) {
-            keyspace.set_replica_slot(slot, true);
-            state.dirty.remove(slot);
-            state.copies.outdated.remove(slot);
-            state.copies.replica_slots.insert(slot);
-            state.copies.complete.insert(slot);
-        }
+        let empty: SlotSet =
+            new.without(&state.claimed).iter().filter(|slot| keyspace.slot_len(*slot) == 0).collect();
+        self.make_replica_slots(state, &empty, LocalEvent::Adopt { is_complete: true });
     }
 
-    /// Ends copies. They become outdated.
-    pub(super) fn retire(&self, state: &mut OwnershipState, slots: &SlotSet) {
+    /// Begins copies with the keys that the slots have, and cancels their purge.
+    pub(super) fn make_replica_slots(&self, state: &mut OwnershipState, slots: &SlotSet, event: LocalEvent) {
         for slot in slots.iter() {
-            state.copies.take(slot);
-            state.copies.outdated.insert(slot);
+            self.hub.keyspace.set_replica_slot(slot, true);
         }
-        // Without replicas, a further copy of these slots is unlikely, so their keys would only take memory.
-        if state.view.table.replicas == 0 {
-            self.purge_outdated(state, &SlotSet::all());
-        }
+        state.dirty = state.dirty.without(slots);
+        self.apply(state, slots, event);
     }
 
-    fn purge_outdated(&self, state: &mut OwnershipState, slots: &SlotSet) {
-        let purged = state.copies.outdated.intersection(slots);
-        if !purged.is_empty() {
-            state.copies.outdated = state.copies.outdated.without(&purged);
-            state.dirty = state.dirty.union(&purged);
+    /// Executes [`CopyStates::apply`](larder_cluster::copies::CopyStates::apply).
+    fn apply_by<const N: usize>(
+        &self,
+        state: &mut OwnershipState,
+        facts: [&SlotSet; N],
+        event_of: impl Fn([bool; N]) -> Option<LocalEvent>,
+    ) {
+        let effects = state.copies.states.apply(facts, event_of);
+        report_forbidden(self.process.id, &effects.forbidden);
+        if !effects.cleanup.is_empty() {
+            state.dirty = state.dirty.union(&effects.cleanup);
             self.has_dirty_slots.notify_one();
         }
+    }
+
+    /// Applies one event to some slots.
+    pub(super) fn apply(&self, state: &mut OwnershipState, slots: &SlotSet, event: LocalEvent) {
+        self.apply_by(state, [slots], |[is_selected]| is_selected.then_some(event));
+    }
+
+    /// Reports that no primary sends the changes of these slots any more.
+    pub(super) fn release(&self, state: &mut OwnershipState, slots: &SlotSet) {
+        let in_sync = state.view.table.in_sync_slots(self.process.id);
+        self.apply_by(state, [slots, &in_sync], |[is_selected, is_in_sync]| {
+            is_selected.then_some(LocalEvent::Release { is_in_sync })
+        });
+        self.purge_needless(state);
+    }
+
+    /// Purges the outdated copies of this node's own slots. Without replicas, a further copy of any other slot is unlikely, too.
+    fn purge_needless(&self, state: &mut OwnershipState) {
+        let table = &state.view.table;
+        let needless = if table.replicas == 0 { SlotSet::all() } else { table.owned_slots(self.process.id) };
+        self.apply(state, &needless, LocalEvent::Purge);
     }
 
     /// Tells the router which copies clients may read, and which slots are about to be served here. Call it after
     /// each change of the copies.
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
-        invariant::check(
-            state.copies.complete.is_subset(&state.copies.replica_slots),
-            "only a replica slot has a complete copy",
-        );
         state.copies.revision += 1;
         self.changes.send_replace(());
         self.publish_readable_copies(state);
         // FLUSHALL waits for these slots. They have no log here yet, so their replicas would miss it.
-        let arriving = state.copies.arriving.union(&state.unlogged.all).union(&state.withheld);
+        let arriving = state
+            .copies
+            .states
+            .slots(|copy| copy == LocalCopy::Arriving)
+            .union(&state.unlogged.all)
+            .union(&state.withheld);
         router.set_arriving(&arriving, true);
         router.set_arriving(&SlotSet::all().without(&arriving), false);
     }
@@ -133,7 +151,8 @@ impl SlotOwnership {
     pub(super) fn publish_readable_copies(&self, state: &OwnershipState) {
         let copies = &state.copies;
         let in_sync = state.view.table.in_sync_slots(self.process.id);
-        let readable = copies.complete.intersection(&in_sync).without(&copies.in_batch);
+        let readable =
+            copies.states.slots(LocalCopy::is_complete).intersection(&in_sync).without(&copies.in_batch);
         self.hub.cluster.router.set_copies(&readable);
     }
 
@@ -145,14 +164,13 @@ impl SlotOwnership {
         // Until now, the losses themselves have kept clients from reading the copies.
         self.hub.cluster.router.set_copies(&SlotSet::default());
         let databases = self.hub.keyspace.take_copy_losses();
-        let replica_slots = state.copies.replica_slots.iter();
-        let lost = replica_slots.filter(|slot| databases >> slot.database() & 1 != 0).collect();
+        let replica_slots = state.copies.states.slots(LocalCopy::is_current);
+        let lost = replica_slots.iter().filter(|slot| databases >> slot.database() & 1 != 0).collect();
         self.discard(state, &lost);
     }
 
     fn discard(&self, state: &mut OwnershipState, slots: &SlotSet) {
-        self.retire(state, slots);
-        self.purge_outdated(state, slots);
+        self.apply(state, slots, LocalEvent::Discard);
         self.publish_copies(state);
     }
 
@@ -166,7 +184,7 @@ impl SlotOwnership {
             && table.current_member(id, incarnation).is_some()
             && table.slots_due_to(id).is_empty()
         {
-            self.purge_outdated(&mut state, &SlotSet::all().without(planned));
+            self.apply(&mut state, &SlotSet::all().without(planned), LocalEvent::Purge);
         }
     }
 
@@ -188,7 +206,7 @@ impl SlotOwnership {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
         let copies = &state.copies;
-        let stored = copies.replica_slots.union(&copies.outdated);
+        let stored = copies.states.slots(LocalCopy::is_stored);
         // The mean size of a hash slot says nothing about a database.
         let databases_bytes = keyspace.all_databases_bytes();
         let missing = copies.planned.hash_part().len().saturating_sub(stored.hash_part().len()) as u64;
@@ -207,8 +225,8 @@ impl SlotOwnership {
         {
             return true;
         }
-        let needless = state.copies.outdated.without(slots).without(&state.copies.planned);
-        self.purge_outdated(&mut state, &needless);
+        let needless = SlotSet::all().without(slots).without(&state.copies.planned);
+        self.apply(&mut state, &needless, LocalEvent::Purge);
         let table = &state.view.table;
         let mut due = table.slots_due_to(self.process.id);
         if self.hub.cluster.status().has_first_share() {
@@ -238,19 +256,9 @@ impl SlotOwnership {
         {
             return None;
         }
-        let mut unchecked = SlotSet::default();
-        for slot in slots.iter() {
-            keyspace.set_replica_slot(slot, true);
-            state.copies.take(slot);
-            if keyspace.slot_len(slot) > 0 {
-                unchecked.insert(slot);
-            }
-        }
-        state.dirty = state.dirty.without(slots);
-        state.copies.outdated = state.copies.outdated.without(slots);
-        state.copies.replica_slots = state.copies.replica_slots.union(slots);
+        self.make_replica_slots(&mut state, slots, LocalEvent::BeginCopy);
         self.publish_copies(&mut state);
-        Some(unchecked)
+        Some(slots.iter().filter(|slot| keyspace.slot_len(*slot) > 0).collect())
     }
 
     /// A number that changes whenever the result of [`Self::copies_of`] may.
@@ -262,7 +270,7 @@ impl SlotOwnership {
 
     /// The slots of which this node has a copy, complete or not.
     pub(crate) fn replica_slots(&self) -> SlotSet {
-        self.state.lock().copies.replica_slots.clone()
+        self.state.lock().copies.states.slots(LocalCopy::is_current)
     }
 
     /// The copies of the slots that a node owns by the current table.
@@ -272,10 +280,14 @@ impl SlotOwnership {
 
     pub(super) fn present_copies(&self, state: &mut OwnershipState, primary: NodeId) -> CopiesOf {
         self.drop_flushed_copies(state);
-        let replica_slots = state.copies.replica_slots.intersection(&state.view.table.owned_slots(primary));
+        let replica_slots = state
+            .copies
+            .states
+            .slots(LocalCopy::is_current)
+            .intersection(&state.view.table.owned_slots(primary));
         CopiesOf {
             revision: state.copies.revision,
-            complete: state.copies.complete.intersection(&replica_slots),
+            complete: state.copies.states.slots(LocalCopy::is_complete).intersection(&replica_slots),
             replica_slots,
         }
     }
@@ -283,8 +295,7 @@ impl SlotOwnership {
     /// Marks copies as complete: from now on, this node can take the slots over with these keys.
     pub fn complete_copies(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        // A new table may have ended the copies since the caller has checked them.
-        state.copies.complete = state.copies.complete.union(slots).intersection(&state.copies.replica_slots);
+        self.apply(&mut state, slots, LocalEvent::EndCopy);
         self.publish_copies(&mut state);
     }
 
@@ -293,16 +304,13 @@ impl SlotOwnership {
     pub fn release_copies(&self, primary: NodeId, kept: &SlotSet) {
         let mut state = self.state.lock();
         let replica_slots = self.present_copies(&mut state, primary).replica_slots;
-        let needed = state.view.table.in_sync_slots(self.process.id).union(&state.copies.arriving);
-        self.retire(&mut state, &replica_slots.without(kept).without(&needed));
+        self.release(&mut state, &replica_slots.without(kept));
         self.publish_copies(&mut state);
     }
 
     /// Ends copies that are damaged or do not fit, and purges their keys.
     pub fn discard_copies(&self, slots: &SlotSet) {
-        let mut state = self.state.lock();
-        let replica_slots = state.copies.replica_slots.intersection(slots);
-        self.discard(&mut state, &replica_slots);
+        self.discard(&mut self.state.lock(), slots);
     }
 
     /// Prepares to take slots over from their primary: commands on them wait here, and so does FLUSHALL. Returns false
@@ -313,7 +321,7 @@ impl SlotOwnership {
             return false;
         }
         let mut state = self.state.lock();
-        state.copies.arriving = state.copies.arriving.union(slots);
+        self.apply(&mut state, slots, LocalEvent::ExpectHandOver);
         self.publish_copies(&mut state);
         drop(state);
         // A FLUSHALL that has begun may still drop the copies. This waits for its end, and then they are checked again.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::slots::copies::Copies;
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_base::slot::Slot;
+use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
 
@@ -27,8 +28,8 @@ impl SlotOwnership {
         let owned = table.owned_slots(self.process.id);
         let copies = &state.copies;
         // A copy with half of an atomic batch is like one that has missed changes.
-        let complete = copies.complete.without(&copies.in_batch).without(&owned);
-        let others = copies.replica_slots.union(&copies.outdated).without(&owned);
+        let complete = copies.states.slots(LocalCopy::is_complete).without(&copies.in_batch).without(&owned);
+        let others = copies.states.slots(LocalCopy::is_stored).without(&owned);
         let slots = state.taken_over().union(&others);
         let node = SavedNode {
             id: self.process.id,
@@ -97,14 +98,8 @@ impl SlotOwnership {
         self.hub.replication.note_writes(|slot| unreplicated.contains(slot));
         let complete = SlotSet::from_ranges(&saved.complete).intersection(&others);
         let outdated = SlotSet::from_ranges(&saved.outdated).intersection(&others);
-        let copies = complete.union(&outdated);
-        for slot in copies.iter() {
-            keyspace.set_replica_slot(slot, true);
-        }
-        state.dirty = state.dirty.without(&copies);
-        state.copies.replica_slots = complete.clone();
-        state.copies.complete = complete;
-        state.copies.outdated = outdated;
+        self.make_replica_slots(&mut state, &complete, LocalEvent::Adopt { is_complete: true });
+        self.make_replica_slots(&mut state, &outdated, LocalEvent::Adopt { is_complete: false });
         self.publish_copies(&mut state);
     }
 
@@ -119,8 +114,7 @@ impl SlotOwnership {
         let table = Arc::clone(&state.view.table);
         if state.predecessor.is_some() && table.lists(self.process) {
             state.predecessor = None;
-            let ended = state.copies.replica_slots.without(&table.in_sync_slots(self.process.id));
-            self.retire(state, &ended);
+            self.release(state, &SlotSet::all());
         }
     }
 }

@@ -2,12 +2,12 @@
 //! stream, the proposals and the stops of the replica, in any order.
 //!
 //! Simplifications:
-//! - The primary keeps the slot. The model of the [replicas](super::replicas) has the hand-overs and failovers.
+//! - The primary may just have received the slot, but then keeps it. The model of the [replicas](super::replicas) has several owners.
 //! - The slot has one key. Each write replaces its value by a larger number, and follows the reply to the last one.
 
 use std::collections::BTreeSet;
 
-use larder_cluster::copies::{CopyEvent, CopyState, Liveness, TableFacts};
+use larder_cluster::copies::{CopyEvent, CopyState, Liveness, StateMachine, TableFacts};
 use stateright::{Model, Property};
 
 const WRITES_MAX: u8 = 1;
@@ -18,7 +18,27 @@ pub type Mistake = [CopyState; 3];
 
 pub struct Copies {
     pub mistake: Option<Mistake>,
-    pub starts_in_sync: bool,
+    pub scenario: Scenario,
+}
+
+/// The first state, and the rarer events. All of them in one exploration would take minutes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scenario {
+    NewReplica,
+    /// The replica is new, and a recovery of the cluster may begin another epoch.
+    Recovery,
+    /// The replica is in sync, and may announce its stops.
+    Restarts,
+    /// The primary is about to see the table that hands it the slot, with the replica in sync.
+    HandOver,
+}
+
+/// The progress of a hand-over at the new primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Arrival {
+    Announced,
+    TakenOver,
+    Served,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -27,6 +47,9 @@ struct Table {
     decided_at: u8,
     is_listed: bool,
     is_absent: bool,
+    is_stopping: bool,
+    /// The version of the last recovery.
+    epoch: u8,
     /// The version at which the replica has last returned, as a new process.
     joined_at: u8,
 }
@@ -52,6 +75,7 @@ struct Replica {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     copy: CopyState,
+    arrival: Arrival,
     table: Table,
     /// The primary's table.
     known: Table,
@@ -64,8 +88,10 @@ pub struct State {
     comparison: Option<bool>,
     replica: Replica,
     has_forbidden_transition: bool,
-    /// The primary has seen that a new copy gets no changes, and still counts it.
+    /// The primary has seen that a new or stopping replica gets no changes, and still counts it.
     waits_in_vain: bool,
+    /// A change of another slot has changed the state.
+    is_disturbed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +114,11 @@ pub enum Action {
     DecideOther,
     /// The table changes in another slot.
     ChangeOtherSlot,
+    AnnounceStop,
     Stop,
     Return,
+    TakeOver,
+    Recover,
 }
 
 impl State {
@@ -123,7 +152,7 @@ impl Copies {
             (Ok(to), _) => state.copy = to,
             (Err(_), _) => state.has_forbidden_transition = true,
         }
-        if from.leaves_stream(state.copy) {
+        if from.needs_cleanup(event, state.copy) {
             state.end_stream();
         }
     }
@@ -135,25 +164,47 @@ impl Copies {
             state.copy = CopyState::Absent;
             state.comparison = None;
         }
-        if std::mem::replace(&mut state.known, table) != table {
+        let before = std::mem::replace(&mut state.known, table);
+        if before != table {
             let is_undecided = table.decided_at <= state.proposed_on;
             let facts = TableFacts {
                 is_listed: table.is_listed,
-                is_same_epoch: true,
+                is_same_epoch: table.epoch == before.epoch,
                 is_undecided,
                 is_present: !table.is_absent,
             };
+            let copy = state.copy;
             self.apply(state, CopyEvent::Table(facts));
+            state.is_disturbed |= state.copy != copy && table == Table { version: table.version, ..before };
+            if !facts.is_same_epoch {
+                state.end_stream();
+            }
+        }
+        let liveness = match table {
+            Table { is_absent: true, .. } => Liveness::Stopped,
+            Table { is_stopping: true, .. } => Liveness::Stopping,
+            _ => Liveness::Running,
+        };
+        let is_continued = state.arrival == Arrival::TakenOver && table.joined_at == 0;
+        let is_attached = state.replica.is_attached || is_continued;
+        let is_taken_over = state.arrival != Arrival::Announced;
+        self.apply(state, CopyEvent::Member { liveness, is_attached, is_taken_over });
+        if state.arrival == Arrival::TakenOver {
+            state.arrival = Arrival::Served;
+            state.replica.is_attached = state.copy.is_in_sync();
         }
         let is_attached = state.replica.is_attached;
-        let liveness = if table.is_absent { Liveness::Stopped } else { Liveness::Running };
-        self.apply(state, CopyEvent::Member { liveness, is_attached, is_taken_over: true });
         if state.replica.applied < state.written {
             self.apply(state, CopyEvent::Write);
         }
         self.apply(state, CopyEvent::Stream { is_attached, is_stalled, is_planned: !table.is_listed });
-        state.waits_in_vain |=
-            (is_stalled || !is_attached) && state.copy.is_counted() && !state.copy.may_be_in_sync();
+        let may_be_listed = table.is_listed || state.proposals.iter().any(|proposal| proposal.joins);
+        let is_needless = if may_be_listed {
+            table.is_listed && table.is_stopping && !is_attached
+        } else {
+            is_stalled || !is_attached
+        };
+        state.waits_in_vain |= is_needless && state.copy.is_counted();
     }
 
     /// Does what the primary does together with an event.
@@ -178,32 +229,37 @@ impl Model for Copies {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let table = Table { is_listed: self.starts_in_sync, ..Table::default() };
+        let is_in_sync = self.scenario == Scenario::Restarts;
+        let is_hand_over = self.scenario == Scenario::HandOver;
+        let known = Table { is_listed: is_in_sync, ..Table::default() };
         vec![State {
-            copy: if self.starts_in_sync { CopyState::InSync } else { CopyState::Absent },
-            table,
-            known: table,
+            copy: if is_in_sync { CopyState::InSync } else { CopyState::Absent },
+            arrival: if is_hand_over { Arrival::Announced } else { Arrival::Served },
+            table: Table { is_listed: is_in_sync || is_hand_over, ..known },
+            known,
             proposals: BTreeSet::new(),
             proposed_on: 0,
             written: 0,
             acknowledged: 0,
             mark: 0,
             comparison: None,
-            replica: Replica { is_attached: self.starts_in_sync, ..Replica::default() },
+            replica: Replica { is_attached: is_in_sync, ..Replica::default() },
             has_forbidden_transition: false,
             waits_in_vain: false,
+            is_disturbed: false,
         }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         let State { copy, replica, table, comparison, .. } = state;
+        let is_served = state.arrival == Arrival::Served;
         let is_awaited = copy.is_detached() || copy.is_counted() && replica.applied < state.written;
-        let may_copy = copy.may_be_replaced() && !replica.is_attached && state.reaches_replica();
+        let may_copy = is_served && copy.may_be_replaced() && !replica.is_attached && state.reaches_replica();
         let has_room = table.version < VERSIONS_MAX;
         let candidates = [
-            (Action::Write, state.acknowledged == state.written && state.written < WRITES_MAX),
+            (Action::Write, is_served && state.acknowledged == state.written && state.written < WRITES_MAX),
             (Action::Reply, !is_awaited),
-            (Action::Evict, !replica.is_attached),
+            (Action::Evict, is_served && !replica.is_attached),
             (Action::Replicate, replica.is_attached),
             (Action::LoseStream, replica.is_attached),
             (Action::BeginCopy, may_copy),
@@ -213,6 +269,12 @@ impl Model for Copies {
             (Action::ProposeRemoval, copy.may_be_in_sync() || copy.is_detached()),
             (Action::DecideOther, has_room),
             (Action::ChangeOtherSlot, has_room),
+            (Action::TakeOver, state.arrival == Arrival::Announced),
+            (Action::Recover, has_room && self.scenario == Scenario::Recovery && !table.is_listed),
+            (
+                Action::AnnounceStop,
+                has_room && self.scenario == Scenario::Restarts && !table.is_absent && !table.is_stopping,
+            ),
             (Action::Stop, has_room && !table.is_absent),
             (Action::Return, has_room && table.is_absent),
         ];
@@ -220,7 +282,7 @@ impl Model for Copies {
             (CopyEvent::LogsMarked, *copy != CopyState::CatchingUp),
             (CopyEvent::MarkReached, replica.applied >= state.mark),
             (CopyEvent::Propose, copy.may_join() && replica.is_attached),
-            (CopyEvent::Resume, *copy == CopyState::Detached && state.reaches_replica()),
+            (CopyEvent::Resume, is_served && *copy == CopyState::Detached && state.reaches_replica()),
             (CopyEvent::Suspend, true),
             (CopyEvent::Stop, true),
             (CopyEvent::Loss, true),
@@ -274,10 +336,21 @@ impl Model for Copies {
             }
             Action::DecideOther => state.decide(),
             Action::ChangeOtherSlot => state.table.version += 1,
+            Action::TakeOver => state.arrival = Arrival::TakenOver,
+            // It may go back to an older table, so it does not look like a decision.
+            Action::Recover => {
+                state.table.version += 1;
+                state.table.epoch = state.table.version;
+            }
+            Action::AnnounceStop => {
+                state.table.version += 1;
+                state.table.is_stopping = true;
+            }
             Action::Stop => {
                 state.end_stream();
                 state.table.version += 1;
                 state.table.is_absent = true;
+                state.table.is_stopping = false;
             }
             Action::Return => {
                 state.table.version += 1;
@@ -286,8 +359,8 @@ impl Model for Copies {
             }
         }
         // The table ignores the others.
-        let Table { decided_at, joined_at, .. } = state.table;
-        state.proposals.retain(|proposal| proposal.known >= decided_at.max(joined_at));
+        let Table { decided_at, joined_at, epoch, .. } = state.table;
+        state.proposals.retain(|proposal| proposal.known >= decided_at.max(joined_at).max(epoch));
         Some(state)
     }
 
@@ -302,11 +375,19 @@ impl Model for Copies {
                     !(state.copy.is_counted() && state.replica.is_attached && state.replica.has_surplus)
                 },
             ),
-            Property::always("a new copy that gets no changes delays no reply", |_, state: &State| {
-                !state.waits_in_vain
-            }),
+            Property::always(
+                "a new or stopping replica that gets no changes delays no reply",
+                |_, state: &State| !state.waits_in_vain,
+            ),
             Property::always("a stopped member is neither counted nor compared", |_, state: &State| {
                 !state.known.is_absent || !state.copy.is_counted() && !state.copy.is_resumed()
+            }),
+            Property::always("only a stop detaches a copy", |_, state: &State| {
+                let Table { is_absent, is_stopping, joined_at, .. } = state.known;
+                !state.copy.is_detached() || is_absent || is_stopping || joined_at > 0
+            }),
+            Property::always("changes of other slots change no state", |_, state: &State| {
+                !state.is_disturbed
             }),
             Property::always("no transition is forbidden", |_, state: &State| {
                 !state.has_forbidden_transition

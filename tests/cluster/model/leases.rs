@@ -7,7 +7,8 @@
 //!   modelled.
 //! - A new leader knows the earliest time that the model of the [succession](super::succession) allows.
 //! - A node applies any later table at any time.
-//! - Time is counted in ticks. A lease lasts two, and a slow clock may add one.
+//! - Time is counted in ticks. A lease lasts two, and a slow clock may add one. The model of the [times](super::lease_times)
+//!   checks the production code for that.
 //!
 //! Actions without effect are omitted, which reduces the number of states a hundredfold. These are lease
 //! requests of a node whose lease began in the current tick, and messages of a migration that no node can

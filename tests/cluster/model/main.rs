@@ -12,9 +12,12 @@ mod absences;
 mod bootstrap;
 mod copies;
 mod late_writes;
+mod lease_times;
 mod leases;
+mod local_copies;
 mod replica_reads;
 mod replicas;
+mod retries;
 mod succession;
 
 use std::fmt::Debug;
@@ -23,13 +26,17 @@ use std::time::Instant;
 
 use absences::Absences;
 use bootstrap::ColdStart;
-use copies::Copies;
+use copies::{Copies, Scenario};
 use larder_cluster::copies::CopyState;
 use larder_config::choices::WriteAcks;
+use larder_gateway::failure::{Failure, RequestClass};
 use late_writes::LateWrites;
+use lease_times::LeaseTimes;
 use leases::Leases;
+use local_copies::LocalCopies;
 use replica_reads::ReplicaReads;
 use replicas::Replicas;
+use retries::Retries;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 use succession::Succession;
 
@@ -351,8 +358,8 @@ fn each_rule_for_late_writes_is_necessary() {
 
 #[test]
 fn the_states_of_a_copy_keep_each_acknowledged_write() {
-    for starts_in_sync in [false, true] {
-        assert_eq!(explore("copies", Copies { mistake: None, starts_in_sync }, None), (None, Vec::new()));
+    for scenario in [Scenario::Recovery, Scenario::Restarts, Scenario::HandOver] {
+        holds_within(&format!("copies, {scenario:?}"), Copies { mistake: None, scenario }, None);
     }
 }
 
@@ -377,7 +384,38 @@ fn a_wrong_transition_of_a_copy_is_found() {
         [Comparing, Resumed, InSync],
         [Unusable, Missed, Unusable],
     ] {
-        let (broken, _) = explore("copies", Copies { mistake: Some(mistake), starts_in_sync: false }, None);
+        let (broken, _) =
+            explore("copies", Copies { mistake: Some(mistake), scenario: Scenario::NewReplica }, None);
         assert!(broken.is_some(), "{mistake:?}");
+    }
+}
+
+#[test]
+fn a_replica_takes_a_slot_over_with_all_keys_or_none() {
+    holds_within("local copies", LocalCopies, None);
+}
+
+#[test]
+fn a_lease_ends_at_its_holder_first_if_the_clocks_differ_by_a_tenth() {
+    holds_within("times of leases", LeaseTimes::new(10), None);
+    breaks("similar clocks", LeaseTimes::new(15));
+}
+
+#[test]
+fn the_gateway_repeats_only_what_is_safe() {
+    use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Read, Unrepeatable, Watched};
+    let watched = Watched { writes: true };
+    for class in
+        [Read, BlockedWrite, IdempotentWrite, Unrepeatable, watched, Watched { writes: false }, AllSlots]
+    {
+        holds_within(&format!("{class:?}"), Retries { class, mistake: None }, None);
+    }
+    for (class, failure) in [
+        (Unrepeatable, Failure::Lost),
+        (IdempotentWrite, Failure::TimedOut),
+        (BlockedWrite, Failure::TimedOut),
+        (watched, Failure::NotServed),
+    ] {
+        breaks(&format!("the rule for {class:?}"), Retries { class, mistake: Some(failure) });
     }
 }

@@ -76,7 +76,7 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["println!", "print!", "eprintln!", "eprint!"],
         within: &["src/"],
-        except: &["src/main.rs", "src/cli/lib.rs", "src/build.rs", "src/peer/invariant.rs"],
+        except: &["src/main.rs", "src/cli/lib.rs", "src/build.rs", "src/base/invariant.rs"],
         instead: "log with tracing, or return the text to main",
     },
     Ban {

@@ -21,12 +21,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::proposals::update_ready;
-use crate::invariant;
 use crate::node::Node;
 use crate::replication::copy_batches::CopyBatches;
 use crate::replication::error::TransferError;
 use crate::replication::sender;
 use crate::replication::streams::ReplicaStreams;
+use crate::slots::copies::report_forbidden;
+use larder_base::invariant;
 use larder_cluster::copies::{CopyEvent, CopyState, CopyStates, TableFacts};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -101,7 +102,7 @@ struct InSyncSets {
 /// A node that replicates own slots, or should.
 struct Replica {
     process: NodeProcess,
-    states: CopyStates,
+    states: CopyStates<CopyState>,
     /// See [`SlotTable::uncompared_slots`].
     uncompared: SlotSet,
     /// Slots whose in-sync members it should join, and leave.
@@ -154,17 +155,9 @@ impl Replica {
         event_of: impl Fn([bool; N]) -> Option<CopyEvent>,
     ) {
         let effects = self.states.apply(facts, event_of);
-        for transition in &effects.forbidden {
-            tracing::error!(
-                "a copy on node {} must not change from {} to {}, so it is made anew; please report this",
-                self.process.id.short(),
-                transition.from,
-                transition.to
-            );
-        }
-        debug_assert_eq!(effects.forbidden, []);
-        if !effects.leaving_stream.is_empty() {
-            streams.remove_slots(self.process, &effects.leaving_stream);
+        report_forbidden(self.process.id, &effects.forbidden);
+        if !effects.cleanup.is_empty() {
+            streams.remove_slots(self.process, &effects.cleanup);
         }
     }
 

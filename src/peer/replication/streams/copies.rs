@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::ReplicaStreams;
-use crate::invariant;
 use crate::replication::error::TransferError;
+use larder_base::invariant;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 
