@@ -43,12 +43,8 @@ impl<'a> ActiveExpiry<'a> {
         count
     }
 
-    /// As [`Self::expire`], but keeps entries of replica slots until `delay_ms` after their expiration. Returns
-    /// whether more remain.
-    pub(crate) fn expire_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
-        if self.expire(now_ms.saturating_sub(delay_ms), max) == max {
-            return true;
-        }
+    /// As [`Self::expire`], but keeps the entries of replica slots. Returns whether more remain.
+    pub(crate) fn expire_own(&mut self, now_ms: u64, max: usize) -> bool {
         let mut expired = std::mem::take(&mut self.db.handle_buffer);
         expired.clear();
         let Db { table, observers, expiry, .. } = &mut *self.db;

@@ -462,8 +462,7 @@ impl Keyspace {
         for db in guard.dbs_mut() {
             if db.observers.has_replica_slots() {
                 let delay_ms = self.expiry_delay_ms.load(Ordering::Relaxed);
-                removals |=
-                    expire && ActiveExpiry::new(db).expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);
+                removals |= expire && self.expire_by_role(db, now_ms, delay_ms);
                 removals |=
                     expire && ActiveExpiry::new(db).expire_fields_by_role(now_ms, delay_ms, FIELDS_PER_SLICE);
             } else if expire {
@@ -489,6 +488,23 @@ impl Keyspace {
             (false, true) => Backlog::Housekeeping,
             (false, false) => Backlog::None,
         }
+    }
+
+    /// A slice of expiry that keeps the entries of replica slots for `delay_ms` more. Returns whether more remain.
+    fn expire_by_role(&self, db: &mut Db, now_ms: u64, delay_ms: u64) -> bool {
+        let live_bytes = |db: &Db| (db.used_bytes() - db.reusable_bytes()) as i64;
+        let before = live_bytes(db);
+        let expired = ActiveExpiry::new(db).expire(now_ms.saturating_sub(delay_ms), EXPIRED_PER_SLICE);
+        // These are copies, because the node's own entries have gone earlier. Their arrival has raised the level.
+        if expired > 0 && self.follows_copies() {
+            self.ledger.follow_copies(live_bytes(db) - before);
+        }
+        expired == EXPIRED_PER_SLICE || ActiveExpiry::new(db).expire_own(now_ms, EXPIRED_PER_SLICE)
+    }
+
+    /// Whether a change of the copies moves the level. Ask before the change is published.
+    pub(crate) fn follows_copies(&self) -> bool {
+        self.evicts() && self.ledger.budget().is_at_level()
     }
 
     /// Expired and evicted entries since the start.

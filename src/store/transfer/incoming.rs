@@ -317,7 +317,7 @@ impl IncomingSlots {
     /// Releases a shard after a change, and keeps the node's own keys from paying for it. A copy in bulk has done that in advance.
     fn release(&self, mut shard: ShardGuard<'_>) {
         let keyspace = shard.keyspace;
-        if !self.is_copy && keyspace.evicts() && keyspace.ledger.budget().is_at_level() {
+        if !self.is_copy && keyspace.follows_copies() {
             keyspace.ledger.follow_copies(shard.publish_usage());
         }
     }

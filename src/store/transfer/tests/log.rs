@@ -13,7 +13,7 @@ use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::ActiveExpiry;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Backlog, Keyspace};
 use crate::local_slot::LocalSlot;
 use crate::memory::defrag::Defragmenter;
 use crate::shard_set::ShardSet;
@@ -541,21 +541,32 @@ fn the_writes_of_a_full_replica_do_not_pay_for_the_growth_of_its_copies() {
     let mut replica = Replica::new(&primary, Copying::begin(&primary, 3), START_MS);
     replica.incoming = IncomingSlots::of_hidden(migrating_slots());
     replica.keyspace.set_limit_bytes(16 << 20);
-    let write = |keyspace: &Keyspace, tag: &str, number: usize| {
+    let write = |keyspace: &Keyspace, number: usize| {
         keyspace.reclaimer(0).before_write(0).expect("a victim");
-        set(keyspace, format!("{tag}{number}").as_bytes(), VALUE, ExpiryUpdate::Clear, START_MS);
+        set(keyspace, format!("{OWN}{number}").as_bytes(), VALUE, ExpiryUpdate::Clear, START_MS);
     };
     for number in 0..20_000 {
-        write(&replica.keyspace, OWN, number);
+        write(&replica.keyspace, number);
     }
     let own_keys = |replica: &Replica| replica.keyspace.slot_len(slot_of(OWN.as_bytes()));
     let before = own_keys(&replica);
     for number in 20_000..21_000 {
-        write(&primary, MIGRATING[0], number);
+        set(
+            &primary,
+            format!("{}{number}", MIGRATING[0]).as_bytes(),
+            VALUE,
+            ExpiryUpdate::At(START_MS + 1),
+            START_MS,
+        );
         replica.catch_up(&primary, START_MS);
-        write(&replica.keyspace, OWN, number);
+        write(&replica.keyspace, number);
     }
     assert!(own_keys(&replica).abs_diff(before) < 100, "{} of {before} keys", own_keys(&replica));
+    while replica.keyspace.maintain(0, START_MS + 10, true) != Backlog::None {}
+    for number in 21_000..23_000 {
+        write(&replica.keyspace, number);
+    }
+    assert!(own_keys(&replica).abs_diff(before) < 100, "they have taken the room of expired copies");
 }
 
 #[test]
