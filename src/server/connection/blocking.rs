@@ -187,7 +187,9 @@ impl Connection {
         match outcome {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
             CommandOutcome::Retry => {
-                let placeholder = Session::new(Arc::clone(&self.guard.client), false);
+                let mut placeholder = Session::new(Arc::clone(&self.guard.client), false);
+                // The pause reads the placeholder to learn whether it outlasts the end of the client's input.
+                placeholder.awaits_store = mem::take(&mut self.movable.session.awaits_store);
                 let session = mem::replace(&mut self.movable.session, placeholder);
                 self.movable.blocked = Some(BlockedRequest {
                     retry: Some(Box::new(ParkedCommand { session, ..parked })),

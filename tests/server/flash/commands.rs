@@ -126,6 +126,17 @@ fn a_long_script_starts_again_for_a_cold_value() {
 }
 
 #[test]
+fn a_long_script_gets_its_cold_values_after_its_client_has_closed_the_sending_side() {
+    let disk = Disk::new();
+    let (server, _) = disk.with_cold_keys(&[]);
+    let mut client = server.connect();
+    let script = "for _ = 1, 1e6 do end for n = 1, 20 do redis.call('GET', 'key:' .. n) end return 1";
+    client.send_raw(&super::encode(&["EVAL", script, "0"]));
+    client.shutdown_write();
+    client.expect("1");
+}
+
+#[test]
 fn a_script_that_chooses_other_keys_in_each_run_ends() {
     let disk = Disk::new();
     let (_server, mut client) = disk.start(&[super::EAGER, &["--maxmemory-clients", "8mb"]].concat());
