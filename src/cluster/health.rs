@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::forecast::missing_voters;
+use super::forecast::{SPREAD_OVER_ZONES, missing_voters};
 use super::id::NodeId;
 use crate::slot_set::SlotSet;
 use crate::slot_table::links::BrokenLink;
@@ -54,6 +54,11 @@ impl Health {
     /// A health status of something that survives no failure.
     pub fn new(status: HealthStatus, reason: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self { status, reason: reason.into(), next_step: next_step.into(), survivable_failures: 0 }
+    }
+
+    /// Whether nothing is wrong, except perhaps the choice of the zones. No wait mends that, and it stops no rollout.
+    pub fn is_ok_apart_from_zones(&self) -> bool {
+        self.status == HealthStatus::Ok || self.next_step == SPREAD_OVER_ZONES
     }
 }
 

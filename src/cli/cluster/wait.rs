@@ -8,7 +8,7 @@ use crate::cluster::nodes::{self, NodeEntry};
 use crate::health::HealthInfo;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
-use larder_cluster::health::{Health, HealthStatus};
+use larder_cluster::health::Health;
 
 /// The answers of the nodes in one round.
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ impl Round {
             return Some(unfinished_work.to_owned());
         }
         // A script may ask for the status next. With an absent node, the health status stays degraded until it is replaced.
-        (self.health.status != HealthStatus::Ok && !self.has_absent_nodes).then(|| self.health.reason.clone())
+        (!self.health.is_ok_apart_from_zones() && !self.has_absent_nodes).then(|| self.health.reason.clone())
     }
 }
 
@@ -81,8 +81,9 @@ impl Round {
 mod tests {
     use anyhow::anyhow;
 
-    use super::{ClusterInfo, Health, HealthStatus, NodeEntry, Round};
+    use super::{ClusterInfo, Health, NodeEntry, Round};
     use larder_client::connection::fields_of;
+    use larder_cluster::health::HealthStatus;
 
     #[test]
     fn a_cluster_is_complete_when_every_node_serves_one_table() {

@@ -11,7 +11,7 @@ use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::overview::{gain, waits};
 use larder_cluster::forecast::{Obstacle, Situation};
-use larder_cluster::health::{Health, HealthStatus};
+use larder_cluster::health::Health;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 use larder_hub::events;
@@ -123,7 +123,7 @@ impl Reports {
         }
         gain::add_advice(&mut overview.advice, current.iter().map(|report| report.storage.gain));
         gain::add_warnings(&mut overview.advice, current.iter().map(|report| report.storage));
-        overview.stop_obstacle = stop_obstacle(&overview, view.stop_obstacle);
+        overview.stop_obstacle = stop_obstacle(&overview, health, view.stop_obstacle);
         overview
     }
 }
@@ -132,7 +132,7 @@ impl Reports {
 fn worst_health<'a>(own: &'a Health, reports: &[&'a Report]) -> &'a Health {
     let mut others = reports.iter().skip(1).filter(|report| report.condition == Condition::Up);
     let problem = others.find_map(|report| report.problem.as_ref());
-    problem.filter(|_| own.status == HealthStatus::Ok).unwrap_or(own)
+    problem.filter(|_| own.is_ok_apart_from_zones()).unwrap_or(own)
 }
 
 fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec<NodeRow> {
@@ -206,8 +206,8 @@ fn merge_prefixes(reports: &[&Report]) -> Vec<PrefixRow> {
 }
 
 /// The reason why no node should be stopped now, if there is one. The forecast does not know the reports of the nodes.
-fn stop_obstacle(overview: &Overview, forecast: Option<Obstacle>) -> Option<String> {
-    if overview.health != HealthStatus::Ok {
+fn stop_obstacle(overview: &Overview, health: &Health, forecast: Option<Obstacle>) -> Option<String> {
+    if !health.is_ok_apart_from_zones() {
         return Some(overview.reason.clone());
     }
     if let Some(node) = overview.nodes.iter().find(|node| !node.waits_for.is_empty()) {

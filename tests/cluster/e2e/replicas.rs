@@ -1,6 +1,7 @@
 //! Nodes with one replica of each slot: a dead node costs no key, and a node that stops hands its slots over at once.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -8,7 +9,9 @@ use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::documents::noise;
 use crate::support::frame::Frame;
 use crate::support::http;
+use crate::support::paths::LARDER;
 use crate::support::server::SetOnDrop;
+use crate::support::tool;
 
 /// Number of keys of each data type.
 const KEYS: usize = 100;
@@ -216,6 +219,15 @@ fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
     cluster.wait_ok();
     let health = |cluster: &Cluster| cluster.connect(0).line("INFO health").text();
     cluster.wait("the zone is named", || health(&cluster).contains("1 of 3 voters would be left"));
+    let larder = |words: &[&str]| {
+        let host = cluster.address(0).ip().to_string();
+        tool::run(Command::new(LARDER).args(words).args(["-h", &host]), b"")
+    };
+    let waited = larder(&["cluster", "wait", "--size", "4"]);
+    assert!(waited.status.success(), "a rollout cannot go on: {}", waited.all());
+    cluster.wait("a node may stop", || {
+        larder(&["cluster", "status", "--json"]).stdout.contains(r#""stop_obstacle":null"#)
+    });
     cluster.join_with(&["--cluster-zone", "north", "--cluster-weight", "0"]);
     cluster.wait("each zone may fail", || health(&cluster).contains("5 nodes serve all slots"));
     cluster.kill(0);
