@@ -76,6 +76,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use larder::base::budget::COPY_WAIT_MS;
 use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
 use larder::cluster::slot_table::TableVersion;
@@ -492,7 +493,9 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
         faults.inject(&mut world);
     }
     faults.end(&mut world);
-    let settled_ms = world.settle(SETTLE_MS);
+    // A full node refuses slots for a while, before it evicts keys for them.
+    let refusal_ms = if world.seen.are_nodes_full { COPY_WAIT_MS } else { 0 };
+    let settled_ms = world.settle(refusal_ms + SETTLE_MS);
     world.clients.read_all(&world.hosts, &world.seen);
     world.wait_for_delivery();
     world.log(&format!("settled after {settled_ms} ms"));
