@@ -11,6 +11,7 @@
 #[path = "../../support/mod.rs"]
 mod support;
 
+mod endurance;
 mod gateway_reads;
 mod history;
 mod links;

@@ -21,7 +21,7 @@ use crate::{duration_from_env, flags, history, say};
 const FAULT_MAX_MS: u64 = 8_000;
 
 #[derive(Clone, Copy)]
-enum Fault {
+pub enum Fault {
     Partition,
     Kill,
     Pause,
@@ -39,7 +39,8 @@ struct Findings {
     output: String,
 }
 
-fn inject(network: &Network, cluster: &mut Cluster, fault: Fault, victim: usize, length: Duration) {
+/// Lets a fault last for this time, and waits until the cluster has healed.
+pub fn inject(network: &Network, cluster: &mut Cluster, fault: Fault, victim: usize, length: Duration) {
     let others: Vec<usize> = cluster.running().into_iter().filter(|node| *node != victim).collect();
     match fault {
         Fault::Partition => network.partition(&[victim], &others),

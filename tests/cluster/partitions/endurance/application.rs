@@ -1,0 +1,131 @@
+//! The clients of the long soak: a cache of strings and hashes, a queue, and some keys whose history is checked.
+
+use std::f64::consts::TAU;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use larder::base::rng::Rng;
+
+use crate::history::{NEVER, Observation};
+use crate::probe::{KEYS, Request};
+use crate::support::client::{Client, encode};
+use crate::support::documents::{Kind, noise};
+use crate::support::frame::Frame;
+
+/// Far more than fit.
+const CACHE_KEYS: u64 = 1_000_000;
+/// The mean length of the part of a value that does not shrink. It drifts by half of that in both directions.
+const NOISE_BYTES: f64 = 3_000.0;
+const TTLS: [&str; 4] = ["2", "60", "3600", "86400"];
+/// The pause of a client between two rounds.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// What all clients share.
+pub struct Application {
+    pub began: Instant,
+    /// The time after which the sizes repeat.
+    pub period: Duration,
+    pub is_over: AtomicBool,
+    /// The times of the requests since they were last taken.
+    pub latencies: Mutex<Vec<Duration>>,
+}
+
+/// The client at one node's gateway.
+struct Visitor<'a> {
+    application: &'a Application,
+    node: usize,
+    rng: Rng,
+    round: u64,
+    history: Vec<Observation>,
+}
+
+impl Application {
+    /// Uses a gateway until the end, and returns the history of this client's own keys. No other client has these, because with the
+    /// default settings it could read a write before that is acknowledged.
+    pub fn run(&self, node: usize, gateway: SocketAddr) -> Vec<Observation> {
+        let mut visitor =
+            Visitor { application: self, node, rng: Rng::seeded(node as u64), round: 0, history: Vec::new() };
+        let mut connection = None;
+        while !self.is_over.load(Ordering::Relaxed) {
+            if let Some(mut client) = connection.take().or_else(|| Client::connect(gateway).ok())
+                && visitor.visit(&mut client).is_ok()
+            {
+                connection = Some(client);
+            }
+            thread::sleep(PAUSE);
+        }
+        visitor.history
+    }
+
+    /// Sends a request. Those errors that a fault may cause end the connection, and any other one ends the test.
+    fn call(&self, client: &mut Client, request: &[u8]) -> io::Result<Frame> {
+        let sent = Instant::now();
+        client.try_send_raw(request)?;
+        let reply = client.try_receive()?;
+        self.latencies.lock().expect("no client panicked").push(sent.elapsed());
+        let Frame::Error(text) = reply else { return Ok(reply) };
+        assert!(text.starts_with("CLUSTERDOWN") || text.starts_with("LOADING"), "{text}");
+        Err(io::Error::other(text))
+    }
+}
+
+impl Visitor<'_> {
+    fn visit(&mut self, client: &mut Client) -> io::Result<()> {
+        self.round += 1;
+        self.use_cache(client)?;
+        let job = Kind::Order.value(self.round as usize);
+        // The queue grows and shrinks by turns.
+        let step: &[&str] =
+            if self.round % 1_000 < 480 { &["RPUSH", "jobs", &job] } else { &["LPOP", "jobs"] };
+        for words in [&["SELECT", "1"], step, &["SELECT", "0"]] {
+            self.application.call(client, &encode(words))?;
+        }
+        self.observe(client, Request::Read)?;
+        self.observe(client, Request::Write(self.round))
+    }
+
+    fn use_cache(&mut self, client: &mut Client) -> io::Result<()> {
+        let application = self.application;
+        let mut call = |words: &[&str]| application.call(client, &encode(words));
+        let phase = application.began.elapsed().div_duration_f64(application.period) * TAU;
+        let length = self.rng.below((NOISE_BYTES * (2.0 + phase.sin())) as u64) as usize;
+        let most = 1 + self.rng.below(CACHE_KEYS);
+        let number = self.rng.below(most) as usize;
+        let ttl = TTLS[number % TTLS.len()];
+        let key = Kind::Page.key(number);
+        let page = Kind::Page.value(number);
+        match call(&["GET", &key])? {
+            Frame::Null => drop(call(&["SET", &key, &(page + &noise(number, length)), "EX", ttl])?),
+            found => assert!(found.text().starts_with(&page), "{key} has another value"),
+        }
+        let key = Kind::Order.key(number);
+        call(&["HSET", &key, "order", &Kind::Order.value(number), "note", &noise(number, length / 4)])?;
+        call(&["EXPIRE", &key, ttl]).map(drop)
+    }
+
+    fn observe(&mut self, client: &mut Client, request: Request) -> io::Result<()> {
+        let now_ns = || self.application.began.elapsed().as_nanos() as u64;
+        let key = self.node * KEYS + self.round as usize % KEYS;
+        let wrote = request != Request::Read;
+        let unanswered = Observation {
+            key,
+            node: self.node,
+            wrote,
+            value: Some(self.round),
+            sent_ns: now_ns(),
+            answered_ns: NEVER,
+        };
+        let reply = self.application.call(client, &request.encode(key));
+        if let Ok(reply) = &reply {
+            let value = request.check_reply(reply).expect("a valid reply").flatten();
+            self.history.push(Observation { value, answered_ns: now_ns(), ..unanswered });
+        } else if wrote {
+            self.history.push(unanswered);
+        }
+        reply.map(drop)
+    }
+}
