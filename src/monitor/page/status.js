@@ -9,6 +9,8 @@ const HEALTH_STYLES = {
   degraded: { word: "Degraded", tone: "warning" },
   down: { word: "Down", tone: "bad" },
 };
+// A smaller gain of compression would show as 1.0.
+const FACTOR_MIN = 1.05;
 const SILENCE = { word: "No answer", tone: "bad" };
 
 export function showHealth(overview) {
@@ -52,7 +54,7 @@ function showBanner({ word, tone }, sentence, details, figures) {
 }
 
 function notes(overview) {
-  const { is_cluster, health, survivable_failures, stop_obstacle, checks } = overview;
+  const { is_cluster, health, stop_obstacle, checks } = overview;
   const { total, compression, flash } = overview;
   const sentences = [];
   if (compression.saved_bytes > 0) {
@@ -62,9 +64,6 @@ function notes(overview) {
   }
   if (flash) sentences.push(`The flash tier has ${size(flash.used_bytes)} of values. `);
   if (is_cluster && health !== "down") {
-    const failures =
-      survivable_failures > 0 ? counted(survivable_failures, "more failure") : "no further failure";
-    sentences.push(`The cluster survives ${failures}. `);
     // Unless the cluster is healthy, the headline has the reason already.
     const reason = health === "ok" ? `: ${stop_obstacle}` : "";
     sentences.push(stop_obstacle ? `Do not stop a node now${reason}. ` : "A node may stop for a rollout. ");
@@ -74,15 +73,19 @@ function notes(overview) {
   return sentences.length > 0 && quiet(sentences);
 }
 
-function totals({ total, saved_loads }) {
-  const figure = (label, number) =>
-    element("div", {}, element("dt", {}, label), element("dd", {}, count(number)));
+// The gains come first. A feature that is off, or has not been needed yet, has no tile.
+function totals({ total, compression, is_cluster, health, survivable_failures, saved_loads }) {
+  const tile = (label, text) => element("div", {}, element("dt", {}, label), element("dd", {}, text));
+  const factor = 1 + compression.saved_bytes / total.used_bytes;
+  const failures = survivable_failures > 0 ? counted(survivable_failures, "node failure") : "no further failure";
   return element(
     "dl",
     {},
-    figure("Keys", total.keys),
-    figure("Clients", total.clients),
-    figure("Loads saved by GUARD", saved_loads),
+    factor >= FACTOR_MIN && tile("Holds", `${factor.toFixed(1)} times its memory`),
+    is_cluster && health !== "down" && tile("Survives", failures),
+    tile("Keys", count(total.keys)),
+    tile("Clients", count(total.clients)),
+    saved_loads > 0 && tile("Loads saved by GUARD", count(saved_loads)),
   );
 }
 

@@ -123,9 +123,15 @@ fn the_demo_keeps_a_key_over_a_crash_and_leaves_no_node() {
 #[test]
 fn the_demo_has_traffic_and_shows_a_crash_and_the_healing() {
     let demo = Demo::start(&["--crash-after", "1"]);
-    for part in
-        ["the demo kills node-3", "failed; replicas take over", "node-3 starts", "joined", "has healed"]
-    {
+    for part in [
+        "the demo kills node-3",
+        "failed; replicas take over",
+        "failed, and the longest waited",
+        "node-3 starts",
+        "joined",
+        "has healed",
+        "times its memory",
+    ] {
         demo.wait_for(part);
     }
     assert!(demo.overview().nodes.iter().all(|node| node.slots > 5000));

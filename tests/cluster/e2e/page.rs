@@ -74,6 +74,9 @@ fn the_page_says_that_a_node_was_killed() {
     let mut cluster = named_cluster(SHORT_TIMEOUT);
     let mut browser = open_node(&cluster, 0);
     browser.wait_for_text("#health.good", "3 nodes serve all slots");
+    browser.wait_for_text("#health dl", "1 node failure");
+    let tiles = browser.text("#health dl");
+    assert!(!tiles.contains("GUARD") && !tiles.contains("its memory"), "neither is at work: {tiles}");
 
     cluster.kill(2);
     browser.wait_for_text("#health.warning", "2 of 3 nodes serve; cache-2");

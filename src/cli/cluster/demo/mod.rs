@@ -1,13 +1,15 @@
 //! `larder cluster demo`: three nodes on this machine, each in a process of its own, with traffic, a crash and the healing.
 //!
 //! - `nodes`: the ports and the processes
-//! - `traffic`: the requests of a made-up application
+//! - `traffic`, `records`: the requests and the values of a made-up application
 //! - `story`: the lines that say what happens
 
 mod nodes;
+mod records;
 mod story;
 mod traffic;
 
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
@@ -18,11 +20,13 @@ use super::POLL_INTERVAL;
 use super::wait::Round;
 use crate::cluster::demo::nodes::{MAXMEMORY, NODES, Node};
 use crate::cluster::demo::story::Story;
+use crate::cluster::demo::traffic::Outcomes;
 use crate::output::say;
 use crate::signals;
 use crate::watch::events::timed_line;
 use crate::watch::fetch;
 use larder_base::clock::Clock;
+use larder_base::lock::Mutex;
 
 /// Longest wait for the cluster to form. It usually takes a second.
 const FORMATION_MAX_SECONDS: u64 = 60;
@@ -56,12 +60,13 @@ pub(crate) fn run(args: &DemoArgs) -> anyhow::Result<()> {
     if !wait_until_formed(&mut nodes, &stop)? {
         return Ok(());
     }
+    let outcomes = Arc::default();
     if !args.no_traffic {
         let gateways = nodes.iter().map(|node| node.gateway.target()).collect();
-        traffic::start(gateways).context("cannot start the traffic")?;
+        traffic::start(gateways, Arc::clone(&outcomes)).context("cannot start the traffic")?;
     }
     say(&introduction(&nodes, args))?;
-    supervise(&mut nodes, args, &stop)?;
+    supervise(&mut nodes, args, &outcomes, &stop)?;
     drop(nodes);
     say("The nodes have stopped.\n")
 }
@@ -89,13 +94,21 @@ fn wait_until_formed(nodes: &mut [Node], stop: &Receiver<()>) -> anyhow::Result<
 }
 
 /// Until a signal arrives: crashes a node once, starts each node that has ended again, and says what happens.
-fn supervise(nodes: &mut [Node], args: &DemoArgs, stop: &Receiver<()>) -> anyhow::Result<()> {
+fn supervise(
+    nodes: &mut [Node],
+    args: &DemoArgs,
+    outcomes: &Mutex<Outcomes>,
+    stop: &Receiver<()>,
+) -> anyhow::Result<()> {
     let clock = Clock::system();
     let tell = |text: String| say(&timed_line(clock.wall_ms(), false, &text));
     let mut story = Story::new(clock.wall_ms());
     let mut crash_second = Some(args.crash_after).filter(|second| *second > 0);
     let mut restart_seconds = [None; NODES];
+    let mut since_crash = Outcomes::default();
     while stop.recv_timeout(WATCH_INTERVAL).is_err() {
+        // They are taken before the look at the nodes, so that none from after a crash is dropped below.
+        since_crash.add(std::mem::take(&mut outcomes.lock()));
         let now_second = clock.mono_ns() / 1_000_000_000;
         if crash_second.is_some_and(|second| second <= now_second) {
             let last = &mut nodes[NODES - 1];
@@ -115,6 +128,9 @@ fn supervise(nodes: &mut [Node], args: &DemoArgs, stop: &Receiver<()>) -> anyhow
             }
             if restart_second.is_some_and(|second| second <= now_second) {
                 *restart_second = None;
+                if !args.no_traffic {
+                    tell(story::cost_of_crash(since_crash))?;
+                }
                 node.start()?;
                 tell(format!(
                     "{} starts without keys; `{}` crashes it again",
@@ -122,6 +138,9 @@ fn supervise(nodes: &mut [Node], args: &DemoArgs, stop: &Receiver<()>) -> anyhow
                     kill_command(node)
                 ))?;
             }
+        }
+        if restart_seconds.iter().all(Option::is_none) {
+            since_crash = Outcomes::default();
         }
         // A node that has just started knows little of the cluster. If the oldest one does not answer, the next round asks again.
         let running = nodes.iter().filter(|node| node.pid().is_some());
@@ -162,7 +181,7 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
     }
     text.push('\n');
     if !args.no_traffic {
-        text += "A made-up shop reads pages, products and users, and stores those that it misses.\n";
+        text += "A made-up shop caches more pages, products and users than would fit without compression.\n";
     }
     if args.crash_after > 0 {
         text +=

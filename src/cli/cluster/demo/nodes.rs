@@ -14,8 +14,8 @@ use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_config::environment::PREFIX;
 
 pub(super) const NODES: usize = 3;
-/// `maxmemory` of each node. The default would promise the machine's memory three times.
-pub(super) const MAXMEMORY: &str = "256mb";
+/// `maxmemory` of each node. It is small, so that the shop fills it within seconds.
+pub(super) const MAXMEMORY: &str = "32mb";
 /// The search for each kind of port begins here.
 const FIRST_CLIENT_PORT: u16 = 7001;
 const FIRST_CLUSTER_PORT: u16 = 17_001;
