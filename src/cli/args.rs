@@ -10,6 +10,7 @@ use clap_complete::Shell;
 use crate::cluster::ClusterTask;
 use crate::cluster::demo::DemoArgs;
 use crate::console::args::ConsoleArgs;
+use crate::transfer::estimate::EstimateArgs;
 use crate::transfer::{ExportArgs, ImportArgs};
 use crate::watch::events::EventsArgs;
 use crate::watch::top::TopArgs;
@@ -58,6 +59,8 @@ pub(crate) enum Task {
     /// Administer a cluster through one of its nodes, or start one to try it out
     #[command(subcommand, arg_required_else_help = false)]
     Cluster(ClusterWord),
+    /// Say how much memory the keys of a Redis, a Valkey or an RDB file would need, and what would not work
+    Estimate(EstimateArgs),
     /// Copy the keys of a Redis or Valkey and follow its changes, or load an RDB file
     Import {
         #[command(flatten)]

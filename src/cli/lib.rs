@@ -15,7 +15,7 @@
 //! - `cluster`: `larder cluster`
 //! - `watch`: the subcommands that show the overview
 //! - `probe`: `larder healthcheck`
-//! - `transfer`: `larder import`, `larder export` and `larder upgrade`
+//! - `transfer`: `larder estimate`, `larder import`, `larder export` and `larder upgrade`
 //! - `health`: the lines and the exit code of a health status
 //! - `table`: tables of text
 //! - `output`: writes to the standard output and error, without the control characters in a server's texts
@@ -57,7 +57,7 @@ pub use crate::output::Output;
 use crate::output::{complain, print_raw, say, unless_closed};
 use crate::startup::Sources;
 use crate::target::Defaults;
-use crate::transfer::Transfer;
+use crate::transfer::{Transfer, estimate};
 use crate::watch::{advise, events, report, top};
 use larder_config::environment::Environment;
 use larder_config::file;
@@ -250,6 +250,7 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
             let command = ClusterCommand { target: target_of(task.server())?, task: *task };
             Invocation::run(move || command.run())
         }
+        Task::Estimate(args) => Invocation::run(move || estimate::run(&args, &complain)),
         Task::Import { import, server } => {
             let (target, config) = defaults.target(&server)?;
             let transfer = Transfer::import(&import, &config)?;

@@ -10,6 +10,7 @@ mod data;
 mod database_transfers;
 mod databases;
 mod differential;
+mod estimate;
 mod files;
 mod format_levels;
 mod formats;

@@ -1,31 +1,32 @@
 //! The subcommands that move keys between programs. They print their progress on the standard error.
 //!
 //! - `import`: `larder import`, from a running Redis or from a file
+//! - `estimate`: `larder estimate`, the memory that an import would take
+//! - `origin`: the file or the servers that the arguments of both name
 //! - `source`: a primary that an import follows
 //! - `verify`: compares the keys at the end of an import
 //! - `export`: `larder export`, one file of a whole cluster
 //! - `upgrade`: `larder upgrade`
 
+pub(crate) mod estimate;
 mod export;
 mod import;
+mod origin;
 mod source;
 mod upgrade;
 mod verify;
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::{Args, value_parser};
 
 use crate::output::Output;
 pub(crate) use export::ExportArgs;
-use larder_client::endpoint::{Endpoint, ServerTarget};
+use larder_client::endpoint::ServerTarget;
 use larder_config::Config;
-use larder_config::tls::TlsFiles;
+use origin::{Origin, STEP_TIMEOUT};
 
-/// Limit for each step with a server. A large value takes long.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two lines of progress.
 const PROGRESS_MS: u64 = 1_000;
 
@@ -85,30 +86,11 @@ impl Transfer {
     /// # Errors
     /// A source is invalid.
     pub(crate) fn import(args: &ImportArgs, config: &Config) -> anyhow::Result<Self> {
-        if let [path] = &args.sources[..]
-            && !path.contains("://")
-        {
-            if path.contains(':') && !Path::new(path).exists() {
-                // The text may have a password.
-                bail!("import: the source is no file; for a server, write it as redis://host:port");
-            }
-            return Ok(Self::ImportFile(path.into()));
-        }
-        let mut config = config.clone();
-        config.tls_ca_cert_file = args.source_cacert.clone().unwrap_or(config.tls_ca_cert_file);
-        let mut seeds = Vec::new();
-        let mut only_db = None;
-        for url in &args.sources {
-            let (mut seed, db) = ServerTarget::from_url(url, STEP_TIMEOUT).context("import")?;
-            if let Endpoint::Tls(_, _, files) = &mut seed.endpoint {
-                *files = Some(TlsFiles::read(&config)?.into());
-            }
-            if only_db.is_some() && db.is_some() && only_db != db {
-                bail!("import: the sources name different databases; import one after the other");
-            }
-            seeds.push(seed);
-            only_db = only_db.or(db);
-        }
+        let (seeds, only_db) =
+            match Origin::parse(&args.sources, args.source_cacert.as_ref(), config).context("import")? {
+                Origin::File(path) => return Ok(Self::ImportFile(path)),
+                Origin::Servers { seeds, only_db } => (seeds, only_db),
+            };
         Ok(Self::ImportLive(LiveImport {
             seeds,
             only_db,

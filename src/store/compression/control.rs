@@ -15,7 +15,7 @@ use super::status::{CompressionStats, Estimate, Mode, State};
 use super::sweep::{Sweeper, TURNOVER_SHARE};
 use super::training::{self, VALUES_MIN};
 use super::values::{DICTIONARIES_MAX, Totals};
-use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Backlog, Keyspace};
 use crate::shard::Shard;
 use larder_base::clock::thread_cpu_ns;
 use larder_base::rng::Rng;
@@ -318,6 +318,16 @@ impl Keyspace {
         // The draws are random, so the estimate of the values may exceed all memory.
         let saved_bytes = trained.saved_bytes.min(trained.gain * used_bytes as f64) as u64;
         Some(Estimate { used_bytes, saved_bytes: saved_bytes.saturating_sub(trained.bytes) })
+    }
+
+    /// Trains and sweeps on the calling thread, for a keyspace without workers. It removes no key.
+    pub fn compress_all(&self, now_ms: u64) {
+        let turn = self.compression.turn.lock();
+        self.train();
+        drop(turn);
+        for shard in 0..self.shards() {
+            while self.maintain(shard, now_ms, false) != Backlog::None {}
+        }
     }
 
     /// Makes a dictionary of some values as they are, which takes no time.

@@ -1,0 +1,78 @@
+//! The commands and settings in use at a source that would not work with Larder. Each function fails if a server refuses to tell.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::bail;
+use redis_protocol::resp2::types::OwnedFrame;
+
+use larder_base::text::{counted, printable};
+use larder_client::connection::{ServerConnection, text_of};
+use larder_client::endpoint::ServerTarget;
+use larder_command::families;
+use larder_config::redis::parameters::{Effect, effect};
+
+/// The paragraph on the commands that the servers have run since their start.
+pub(super) fn commands(servers: &[ServerTarget]) -> anyhow::Result<String> {
+    let mut lacking: BTreeMap<String, u64> = BTreeMap::new();
+    for server in servers {
+        for (field, line) in ServerConnection::open(server)?.call_fields(&["INFO", "commandstats"])? {
+            let Some(name) = field.strip_prefix("cmdstat_") else { continue };
+            let calls =
+                line.split(',').find_map(|part| part.strip_prefix("calls=")?.parse().ok()).unwrap_or(0);
+            if calls > 0 && families::table().find_full(name.as_bytes()).is_none() {
+                let sum =
+                    lacking.entry(printable(name.to_uppercase().replace('|', " ").as_bytes())).or_default();
+                *sum = sum.saturating_add(calls);
+            }
+        }
+    }
+    if lacking.is_empty() {
+        return Ok(
+            "Larder has all commands that the source has run. Their options are not checked.\n".to_owned()
+        );
+    }
+    let mut text = "Larder lacks these commands, which the source has run:\n".to_owned();
+    for (name, calls) in lacking {
+        text += &format!("  {name}: {}\n", counted(calls, "call"));
+    }
+    Ok(text)
+}
+
+/// The paragraph on the settings of the servers. It has no values, because some are passwords.
+pub(super) fn settings(servers: &[ServerTarget]) -> anyhow::Result<String> {
+    let mut lines = BTreeSet::new();
+    for server in servers {
+        let OwnedFrame::Array(words) = ServerConnection::open(server)?.call(&["CONFIG", "GET", "*"])? else {
+            bail!("invalid reply to CONFIG GET");
+        };
+        for pair in words.chunks_exact(2) {
+            // An empty value means that the parameter is not set.
+            if let (Some(name), Some(value)) = (text_of(&pair[0]), text_of(&pair[1]))
+                && !value.is_empty()
+                && let Some(difference) = difference(&name, &value)
+            {
+                lines.insert(format!("  {} {difference}\n", printable(name.as_bytes())));
+            }
+        }
+    }
+    if lines.is_empty() {
+        return Ok("Larder accepts the settings of the source.\n".to_owned());
+    }
+    Ok(format!("These settings of the source would not work in the same way:\n{}", String::from_iter(lines)))
+}
+
+fn difference(name: &str, value: &str) -> Option<String> {
+    // At a start, the effect of this one depends on the other settings for the disk.
+    if name == "appendonly" && value == "yes" {
+        return Some(
+            "is replaced by snapshots: a crash of a single server undoes the changes since the last one"
+                .to_owned(),
+        );
+    }
+    match effect(name, value) {
+        Effect::Refused(why) => Some(format!("is refused: {why}")),
+        Effect::Ignored(why) => Some(format!("is ignored: {why}")),
+        Effect::Replaced { caveat, .. } => caveat.map(|caveat| format!("differs: {caveat}")),
+        Effect::Unchanged | Effect::None => None,
+    }
+}

@@ -1,0 +1,209 @@
+//! Reads some keys of running servers, with commands that change nothing, and at a bounded rate.
+//!
+//! SCAN returns keys in the order of their hashes, so its first ones are a random sample. Each database of each server is a
+//! *stratum*, and all strata are read to the same share.
+
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use redis_protocol::resp2::types::OwnedFrame;
+
+use super::scale::{SampledKey, Scale};
+use super::summary::Sample;
+use crate::transfer::{ProgressTimer, Report};
+use larder_base::clock::Clock;
+use larder_base::text::{count, counted, size};
+use larder_client::connection::{ServerConnection, text_of};
+use larder_client::endpoint::ServerTarget;
+use larder_persistence::redis::follow::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
+
+/// The bounds of the rate, for all servers together.
+const KEYS_PER_SECOND: u64 = 5_000;
+const BYTES_PER_SECOND: u64 = 10 << 20;
+/// Keys of one pipeline.
+const BATCH_KEYS: u64 = 50;
+/// A larger value is not read, because its DUMP would delay the source's clients.
+const VALUE_BYTES_MAX: u64 = 1 << 20;
+
+/// One database of one server.
+struct Stratum {
+    server: usize,
+    db: u64,
+    keys: u64,
+    scanned_keys: u64,
+    /// `None` after the last key.
+    cursor: Option<String>,
+}
+
+impl Stratum {
+    /// The number of keys for which each scanned one stands.
+    fn weight(&self) -> f64 {
+        if self.cursor.is_none() {
+            1.0
+        } else {
+            (self.keys.max(1) as f64 / self.scanned_keys as f64).max(1.0)
+        }
+    }
+}
+
+struct Sampler {
+    connections: Vec<ServerConnection>,
+    strata: Vec<Stratum>,
+    scale: Scale,
+    clock: Clock,
+    unread_keys: u64,
+    /// The source's error for MEMORY USAGE.
+    refusal: Option<String>,
+}
+
+/// Samples all primaries of a source for about this time, or until all keys are read.
+///
+/// # Errors
+/// A server does not answer, or refuses INFO, SELECT, SCAN, DUMP or PTTL.
+pub(super) fn sample(
+    servers: &[ServerTarget],
+    only_db: Option<u64>,
+    seconds: u64,
+    report: Report<'_>,
+) -> anyhow::Result<Sample> {
+    let clock = Clock::system();
+    let scale = Scale::new(clock.wall_ms());
+    let mut sampler =
+        Sampler { connections: Vec::new(), strata: Vec::new(), scale, clock, unread_keys: 0, refusal: None };
+    let mut source_bytes = 0_u64;
+    for server in servers {
+        source_bytes = source_bytes.saturating_add(sampler.add_server(server)?);
+    }
+    sampler.strata.retain(|stratum| only_db.is_none_or(|db| db == stratum.db));
+    sampler.run(seconds, report)?;
+    let mut notes = Vec::new();
+    if let Some(refusal) = &sampler.refusal {
+        notes
+            .push(format!("The sizes at the source are missing, because it refuses MEMORY USAGE: {refusal}"));
+    }
+    if sampler.unread_keys > 0 {
+        notes.push(format!(
+            "Values above {} were not read, and count with their size at the source: {} of the sample.",
+            size(VALUE_BYTES_MAX),
+            counted(sampler.unread_keys, "key")
+        ));
+    }
+    Ok(Sample {
+        weights: sampler.strata.iter().map(Stratum::weight).collect(),
+        source_bytes: if only_db.is_none() && sampler.refusal.is_none() { source_bytes } else { 0 },
+        measured: sampler.scale.finish(),
+        notes,
+    })
+}
+
+impl Sampler {
+    /// Adds the strata of a server, and returns the memory of its data.
+    fn add_server(&mut self, server: &ServerTarget) -> anyhow::Result<u64> {
+        let mut connection = ServerConnection::open(server)?;
+        // Before Redis 7.2, the sampled keys count as used.
+        let _ = connection.call_status(&["CLIENT", "NO-TOUCH", "ON"]);
+        for (name, line) in connection.call_fields(&["INFO", "keyspace"])? {
+            let Some(db) = name.strip_prefix("db").and_then(|number| number.parse().ok()) else { continue };
+            let keys = line.split(',').find_map(|field| field.strip_prefix("keys=")?.parse().ok());
+            self.strata.push(Stratum {
+                server: self.connections.len(),
+                db,
+                keys: keys.context("invalid reply to INFO keyspace")?,
+                scanned_keys: 0,
+                cursor: Some("0".to_owned()),
+            });
+        }
+        let memory = connection.call_fields(&["INFO", "memory"])?;
+        self.connections.push(connection);
+        Ok(memory.get("used_memory_dataset").and_then(|bytes| bytes.parse().ok()).unwrap_or(0))
+    }
+
+    fn run(&mut self, seconds: u64, report: Report<'_>) -> anyhow::Result<()> {
+        let end_ms = self.clock.mono_ms() + seconds * 1000;
+        let mut timer = ProgressTimer::new(self.clock.mono_ms());
+        while self.clock.mono_ms() < end_ms {
+            let open = self.strata.iter().enumerate().filter(|(_, stratum)| stratum.cursor.is_some());
+            let Some((number, _)) =
+                open.max_by(|(_, left), (_, right)| left.weight().total_cmp(&right.weight()))
+            else {
+                break;
+            };
+            let began_ms = self.clock.mono_ms();
+            let names = self.scan(number)?;
+            let keys = BATCH_KEYS.max(names.len() as u64);
+            let bytes = self.read(number, names)?;
+            let due_ms = began_ms
+                + (keys * 1000).div_ceil(KEYS_PER_SECOND).max((bytes * 1000).div_ceil(BYTES_PER_SECOND));
+            thread::sleep(Duration::from_millis(due_ms.saturating_sub(self.clock.mono_ms())));
+            if timer.has_elapsed(self.clock.mono_ms()) {
+                let keys = self.strata.iter().map(|stratum| stratum.scanned_keys).sum();
+                report(&format!(
+                    "{} keys sampled, at most {} s to go",
+                    count(keys),
+                    end_ms.saturating_sub(due_ms) / 1000
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Selects the database of a stratum, and returns its next names.
+    fn scan(&mut self, number: usize) -> anyhow::Result<Vec<Vec<u8>>> {
+        // A user who has only database 0 need not be allowed to select it.
+        let must_select = self.strata.iter().any(|stratum| stratum.db != 0);
+        let stratum = &mut self.strata[number];
+        let connection = &mut self.connections[stratum.server];
+        if must_select {
+            connection.call_status(&["SELECT", &stratum.db.to_string()])?;
+        }
+        let cursor = stratum.cursor.take().unwrap_or_default();
+        if let OwnedFrame::Array(reply) =
+            connection.call(&["SCAN", &cursor, "COUNT", &BATCH_KEYS.to_string()])?
+            && let Ok([next, OwnedFrame::Array(names)]) = <[OwnedFrame; 2]>::try_from(reply)
+        {
+            stratum.cursor = text_of(&next).filter(|next| next != "0");
+            stratum.scanned_keys += names.len() as u64;
+            return Ok(strings_of(names));
+        }
+        bail!("invalid reply to SCAN")
+    }
+
+    /// Measures keys of the selected database. Returns the bytes that the source has read for that.
+    fn read(&mut self, stratum: usize, names: Vec<Vec<u8>>) -> anyhow::Result<u64> {
+        let Stratum { server, db, .. } = self.strata[stratum];
+        let connection = &mut self.connections[server];
+        let requests: Vec<[&[u8]; 3]> =
+            names.iter().map(|name| ["MEMORY".as_bytes(), b"USAGE", name]).collect();
+        connection.send_commands(&requests)?;
+        let mut keys = Vec::new();
+        for name in names {
+            let mut key = SampledKey { stratum, db, name: name.into(), source_bytes: 0 };
+            match connection.reply()? {
+                OwnedFrame::Integer(bytes) => key.source_bytes = bytes.try_into().unwrap_or(0),
+                OwnedFrame::Error(text) => self.refusal = Some(text),
+                _ => {}
+            }
+            if key.source_bytes > VALUE_BYTES_MAX {
+                self.unread_keys += 1;
+                self.scale.add_unread(&key);
+            } else {
+                keys.push(key);
+            }
+        }
+        let requests: Vec<[&[u8]; 2]> =
+            keys.iter().flat_map(|key| VALUE_COMMANDS.map(|name| [name.as_bytes(), &key.name])).collect();
+        connection.send_commands(&requests)?;
+        let mut bytes = 0;
+        for key in keys {
+            let replies =
+                VALUE_COMMANDS.iter().map(|_| connection.reply()).collect::<anyhow::Result<Vec<_>>>()?;
+            let fetched = FetchedValue::from_replies(&replies, self.clock.wall_ms());
+            if let Some(fetched) = fetched.context("the source refuses to read a key")? {
+                bytes += key.source_bytes.max(fetched.value.len() as u64);
+                self.scale.add(key, &fetched);
+            }
+        }
+        Ok(bytes)
+    }
+}

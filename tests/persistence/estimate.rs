@@ -1,0 +1,129 @@
+//! `larder estimate` predicts the memory of an import, changes nothing, and gives no number that it cannot know.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::data::larder;
+use crate::from_redis::url;
+use crate::support::documents::{Kind, count, info, noise, wait_until_compressed};
+use crate::support::paths::LARDER;
+use crate::support::server::{Server, wait_until};
+use crate::support::tool::{self, Finished};
+
+const KEYS: usize = 10_000;
+
+fn estimate(words: &[&str]) -> Finished {
+    tool::run(Command::new(LARDER).arg("estimate").args(words), b"")
+}
+
+#[track_caller]
+fn estimated_bytes(output: &Finished) -> f64 {
+    let text = output.stdout.strip_prefix("Larder would need about ").filter(|_| output.status.success());
+    let megabytes: Option<f64> = text.and_then(|text| text.split_once(" MB")?.0.parse().ok());
+    megabytes.unwrap_or_else(|| panic!("{}", output.all())) * f64::from(1 << 20)
+}
+
+#[track_caller]
+fn assert_no_number(output: &Finished, reason: &str) {
+    assert_eq!(output.status.code(), Some(2), "{}", output.all());
+    assert!(
+        output.stdout.starts_with("There is no estimate") && output.stdout.contains(reason),
+        "{}",
+        output.all()
+    );
+}
+
+#[test]
+fn the_estimate_is_close_to_an_import_and_changes_nothing() {
+    let dir = TempDir::new().expect("a directory");
+    let dir = dir.path().to_str().expect("UTF-8");
+    let Some(redis) = Server::start_redis(&["--dir", dir]) else { return };
+    let mut client = redis.connect();
+    Kind::Page.write(&mut client, 0..KEYS);
+    for number in 0..KEYS / 4 {
+        assert_eq!(client.cmd(&["SET", &format!("image:{number}"), &noise(number, 6_000)]).text(), "OK");
+    }
+    client.check("SELECT 3", "OK");
+    Kind::Order.write_hashes(&mut client, 0..KEYS);
+    client.check_all("SET token:1 hidden-value => OK\nSAVE => OK");
+    let file = format!("{dir}/dump.rdb");
+    let outputs = [estimate(&[&url(redis.address())]), estimate(&[&file])];
+    assert_eq!(info(&mut client, "rdb_changes_since_last_save"), "0");
+
+    let server = Server::start(&["--compression", "no", "--threads", "2"]);
+    assert!(larder(server.address(), &["import", &file]).status.success());
+    let mut target = server.connect();
+    // As with the default, the training then sees all kinds of keys.
+    target.check("CONFIG SET compression yes", "OK");
+    wait_until_compressed(&mut target, 2 * KEYS);
+    for output in outputs {
+        assert!(
+            output.stdout.contains("\npage:") && !output.all().contains("hidden-value"),
+            "{}",
+            output.all()
+        );
+        // The defragmentation follows the sweep.
+        wait_until(&format!("the import takes about as much as this:\n{}", output.stdout), || {
+            (0.85..1.15).contains(&(estimated_bytes(&output) / count(&mut target, "used_memory") as f64))
+        });
+    }
+}
+
+#[test]
+fn a_large_source_is_read_at_a_bounded_rate() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let mut client = redis.connect();
+    Kind::Order.write(&mut client, 0..KEYS);
+    estimate(&[&url(redis.address()), "--seconds", "1"]);
+    let statistics = client.line("INFO commandstats").text();
+    let calls = statistics
+        .split_once("cmdstat_dump:calls=")
+        .and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
+    assert!(calls.is_some_and(|calls: usize| calls < 5_200), "{statistics}");
+}
+
+#[test]
+fn it_names_the_commands_settings_and_keys_that_would_not_work() {
+    let flags = ["--io-threads", "2", "--tls-key-file-pass", "hidden-value"];
+    let Some(redis) = Server::start_redis(&flags) else { return };
+    redis.connect().check("VADD vectors VALUES 2 1 0 a", "1");
+    let output = estimate(&[&url(redis.address())]);
+    assert_no_number(&output, "when the cache is warm");
+    for part in
+        ["VADD: 1 call", "io-threads is ignored", "tls-key-file-pass is refused", "a type that Larder lacks"]
+    {
+        assert!(output.stdout.contains(part), "{part}: {}", output.all());
+    }
+    assert!(!output.all().contains("hidden-value"));
+}
+
+#[test]
+fn a_refused_command_costs_only_its_part() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let mut client = redis.connect();
+    Kind::Page.write(&mut client, 0..KEYS);
+    let source = format!("redis://reader:secret@{}", redis.address());
+    client.check("ACL SETUSER reader on >secret ~* +@read +info -memory", "OK");
+    let output = estimate(&[&source]);
+    assert_eq!(output.status.code(), Some(2));
+    for part in
+        ["Larder would need", "refuses MEMORY USAGE", "The settings are not checked", "has all commands"]
+    {
+        assert!(output.stdout.contains(part), "{part}: {}", output.all());
+    }
+    for command in ["dump", "scan", "info"] {
+        client.check(&format!("ACL SETUSER reader -{command}"), "OK");
+        assert_no_number(&estimate(&[&source]), command);
+    }
+}
+
+#[test]
+fn a_damaged_file_is_an_error() {
+    let dir = TempDir::new().expect("a directory");
+    let file = dir.path().join("dump.rdb");
+    fs::write(&file, b"REDIS0011\x00\x01k").expect("a file");
+    let output = estimate(&[file.to_str().expect("UTF-8")]);
+    assert!(output.status.code() == Some(1) && output.stdout.is_empty(), "{}", output.all());
+}
