@@ -88,7 +88,8 @@ function memory({ used_bytes, limit_bytes }, { compression: { saved_bytes } }) {
 
 const gauge = (bytes, limitBytes) => [
   size(bytes),
-  element("span.quiet", {}, ` of ${size(limitBytes)}`),
+  " ",
+  element("span.quiet", {}, `of ${size(limitBytes)}`),
   bar(bytes / limitBytes),
 ];
 

@@ -72,7 +72,7 @@ pub(super) fn cost_of_crash(outcomes: Outcomes) -> String {
     )
 }
 
-/// The sentence on compression, once the keys are half again as large as all memory. The first sweep has ended by then.
+/// The sentence on compression, once the plain keys would need one and a half times the memory of all nodes.
 fn gain(overview: &Overview) -> Option<String> {
     let used_bytes = overview.total.used_bytes;
     let plain_bytes = used_bytes + overview.compression.saved_bytes;
