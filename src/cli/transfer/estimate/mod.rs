@@ -116,5 +116,11 @@ fn read_file(path: &Path, report: Report<'_>) -> anyhow::Result<Sample> {
             report(&format!("{} % of the file", reader.position() * 100 / file_bytes.max(reader.position())));
         }
     }
-    Ok(Sample { measured: scale.finish(), weights: vec![1.0], source_bytes: 0, notes: Vec::new() })
+    Ok(Sample {
+        measured: scale.finish(),
+        weights: vec![1.0],
+        source_bytes: 0,
+        is_by_slot: false,
+        notes: Vec::new(),
+    })
 }

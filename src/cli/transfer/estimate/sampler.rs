@@ -89,10 +89,18 @@ pub(super) fn sample(
             counted(sampler.unread_keys, "key")
         ));
     }
+    let is_by_slot = servers.len() > 1;
+    if is_by_slot && sampler.strata.iter().any(|stratum| stratum.cursor.is_some()) {
+        notes.push(
+            "The sample has whole slots. If a few hash tags have most keys, use the RDB file of each node."
+                .to_owned(),
+        );
+    }
     Ok(Sample {
         weights: sampler.strata.iter().map(Stratum::weight).collect(),
         source_bytes: if only_db.is_none() && sampler.refusal.is_none() { source_bytes } else { 0 },
         measured: sampler.scale.finish(),
+        is_by_slot,
         notes,
     })
 }

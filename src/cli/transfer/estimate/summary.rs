@@ -27,6 +27,8 @@ pub(super) struct Sample {
     pub weights: Vec<f64>,
     /// The memory of all data by the source's INFO; 0 if the sample cannot be compared with it.
     pub source_bytes: u64,
+    /// The source is a cluster, whose SCAN returns all keys of a hash tag or none.
+    pub is_by_slot: bool,
     /// Sentences on the limits of the result.
     pub notes: Vec<String>,
 }
@@ -139,14 +141,16 @@ impl Sample {
         let mut prefixes = BTreeMap::new();
         let mut others = Row::titled("(others)");
         for (group, tally) in &self.measured.groups {
-            let row = match &group.prefix {
+            let weight = self.weights[group.stratum];
+            let is_random = |prefix: &&Vec<u8>| !(self.is_by_slot && weight > 1.0 && prefix.contains(&b'{'));
+            let row = match group.prefix.as_ref().filter(is_random) {
                 Some(prefix) => {
                     let title = if prefix.is_empty() { "(no prefix)" } else { &printable(prefix) };
                     prefixes.entry(prefix).or_insert_with(|| Row::titled(title))
                 }
                 None => &mut others,
             };
-            row.add(&Row::of(tally, self.weights[group.stratum]));
+            row.add(&Row::of(tally, weight));
         }
         let mut candidates: Vec<Row> = prefixes.into_values().collect();
         candidates.sort_by(|left, right| right.bytes.total_cmp(&left.bytes));
@@ -171,19 +175,21 @@ mod tests {
     /// A tenth of the keys of a source: 10,240 of 1 KB, and one of `large_bytes`. The source needs twice as much for each.
     fn sample(large_bytes: f64, source_bytes: u64) -> Sample {
         let mut measured = Measured { plain_bytes: 20 << 20, ..Measured::default() };
-        for (prefix, keys, each_bytes) in [("small:", 10_240, 1024.0), ("large:", 1, large_bytes)] {
+        for (prefix, keys, each_bytes) in [("{small}:", 10_240, 1024.0), ("large:", 1, large_bytes)] {
             let bytes = keys as f64 * each_bytes;
             let tally = Tally { keys, source_bytes: 2.0 * bytes, bytes, squared_bytes: bytes * each_bytes };
             measured.groups.insert(Group { stratum: 0, prefix: Some(prefix.into()) }, tally);
         }
-        Sample { measured, weights: vec![10.0], source_bytes, notes: Vec::new() }
+        Sample { measured, weights: vec![10.0], source_bytes, is_by_slot: false, notes: Vec::new() }
     }
 
     #[test]
     fn a_sample_stands_for_all_keys_unless_large_ones_decide() {
         let text = sample(1024.0, 200 << 20).summary().expect("a fair sample");
         assert!(text.contains("about 100 MB for 102,410 keys. They take 200 MB now, 2.0 times"), "{text}");
-        assert!(text.contains("small:") && !text.contains("large:"), "one key says nothing of its prefix");
+        assert!(text.contains("{small}:") && !text.contains("large:"), "one key says nothing of its prefix");
+        let of_cluster = Sample { is_by_slot: true, ..sample(1024.0, 0) }.summary().expect("a fair sample");
+        assert!(!of_cluster.contains("{small}:"), "it has all keys of that hash tag, and not a tenth");
         assert!(sample(5e6, 0).summary().is_err(), "it has met a large key by chance");
         assert!(sample(1024.0, 400 << 20).summary().is_err(), "it has missed the large keys");
     }
