@@ -212,7 +212,7 @@ fn two_dead_nodes_cost_only_the_slots_that_they_share() {
 
 #[test]
 fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
-    let mut cluster = Cluster::start(2, &["--cluster-zone", "east"]);
+    let mut cluster = Cluster::start(2, &[SHORT_TIMEOUT, &["--cluster-zone", "east"]].concat());
     for _ in 0..2 {
         cluster.join_with(&["--cluster-zone", "west"]);
     }
@@ -229,6 +229,7 @@ fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
         larder(&["cluster", "status", "--json"]).stdout.contains(r#""stop_obstacle":null"#)
     });
     cluster.join_with(&["--cluster-zone", "north", "--cluster-weight", "0"]);
+    cluster.wait_ok();
     cluster.wait("each zone may fail", || health(&cluster).contains("5 nodes serve all slots"));
     cluster.kill(0);
     cluster.kill(1);
