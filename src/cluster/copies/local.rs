@@ -6,7 +6,7 @@ use std::fmt;
 
 use super::machine::{ForbiddenTransition, StateMachine};
 
-/// The state of a local copy; see the module.
+/// The state of this node's copy of another node's slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LocalCopy {
     /// There is none. The node may own the slot, or still purge its keys.
@@ -55,7 +55,7 @@ pub enum LocalEvent {
     Release {
         is_in_sync: bool,
     },
-    /// It is damaged, or does not fit.
+    /// The copy is damaged, or does not fit into memory.
     Discard,
     /// The node does not expect another copy of the slot.
     Purge,
@@ -76,7 +76,7 @@ impl LocalCopy {
         matches!(self, Self::Complete | Self::Arriving)
     }
 
-    /// Whether it takes memory.
+    /// Whether the node keeps the keys of the copy, be they current or outdated.
     pub fn is_stored(self) -> bool {
         self == Self::Outdated || self.is_current()
     }

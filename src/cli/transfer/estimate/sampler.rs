@@ -158,7 +158,7 @@ impl Sampler {
 
     /// Selects the database of a stratum, and returns its next names.
     fn scan(&mut self, number: usize) -> anyhow::Result<Vec<Vec<u8>>> {
-        // A user who has only database 0 need not be allowed to select it.
+        // A connection begins in database 0. If that is the only one, the user needs no permission for SELECT.
         let must_select = self.strata.iter().any(|stratum| stratum.db != 0);
         let stratum = &mut self.strata[number];
         let connection = &mut self.connections[stratum.server];

@@ -16,7 +16,7 @@ const ROW_ERROR_MAX: f64 = 0.2;
 /// A sample that explains less of the source's memory has missed large keys.
 const EXPLAINED_SHARE_MIN: f64 = 0.85;
 const ROWS_MAX: usize = 15;
-/// Columns of the bar for all of Larder's memory.
+/// The width in characters of the bar of a prefix that takes all of the estimated memory.
 const BAR_COLUMNS: f64 = 20.0;
 const LARGER_SAMPLE: &str = "raise --seconds, or name an RDB file";
 
