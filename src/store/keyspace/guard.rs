@@ -73,12 +73,17 @@ impl ShardGuard<'_> {
     /// Publishes the shard's memory usage while it stays locked, and returns its growth in bytes. Removed values are dropped
     /// at once, because a script could replace them faster than the background thread drops them.
     pub fn publish_usage(&mut self) -> i64 {
+        self.publish_growth(&mut Vec::new())
+    }
+
+    /// As [`Self::publish_usage`], but adds the removed values to `garbage`.
+    pub(crate) fn publish_growth(&mut self, garbage: &mut Vec<Object>) -> i64 {
         if !self.is_changed() {
             return 0;
         }
         // The release must still announce the changes.
         self.exact = true;
-        let delta = self.publish_changes(&mut Vec::new());
+        let delta = self.publish_changes(garbage);
         delta.bytes - delta.reusable
     }
 

@@ -390,7 +390,7 @@ impl Keyspace {
     }
 
     /// Drops a removed value, on the background thread if it is large.
-    pub(super) fn drop_object(&self, object: Object) {
+    pub(crate) fn drop_object(&self, object: Object) {
         // Writes can evict large strings faster than a busy machine runs that thread, and one allocation is freed quickly.
         let is_urgent = matches!(object.value, Value::Str(_)) && self.drops_pending() > 0;
         if object.heap_bytes() > BACKGROUND_DROP_BYTES && !is_urgent {

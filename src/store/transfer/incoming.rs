@@ -318,7 +318,13 @@ impl IncomingSlots {
     fn release(&self, mut shard: ShardGuard<'_>) {
         let keyspace = shard.keyspace;
         if !self.is_copy && keyspace.follows_copies() {
-            keyspace.ledger.follow_copies(shard.publish_usage());
+            let mut garbage = Vec::new();
+            keyspace.ledger.follow_copies(shard.publish_growth(&mut garbage));
+            // Freeing a large collection under the lock would stall the shard's clients.
+            drop(shard);
+            for object in garbage {
+                keyspace.drop_object(object);
+            }
         }
     }
 
