@@ -16,8 +16,8 @@ use crate::support::client::{Client, encode};
 use crate::support::documents::{Kind, noise};
 use crate::support::frame::Frame;
 
-/// Far more than fit.
-const CACHE_KEYS: u64 = 1_000_000;
+/// Several times as many as fit.
+const CACHE_KEYS: u64 = 100_000;
 /// The mean length of the part of a value that does not shrink. It drifts by half of that in both directions.
 const NOISE_BYTES: f64 = 3_000.0;
 const TTLS: [&str; 4] = ["2", "60", "3600", "86400"];

@@ -22,6 +22,8 @@ use application::Application;
 
 const NODES: usize = 3;
 const GATEWAY_PORT: u16 = 6380;
+/// Eviction prefers short entries, so the number of keys rises until the memory has been filled many times. That must be over by half time.
+const MEMORY: &str = "32mb";
 const DURATION: Duration = Duration::from_secs(2 * 3600);
 /// The sizes and the faults repeat in each period, so that periods can be compared.
 const PERIODS: u32 = 8;
@@ -90,7 +92,7 @@ fn nothing_grows_over_hours() {
     let Some(network) = namespaces::are_possible().then(|| Arc::new(Network::new(NODES))) else { return };
     let network_flags =
         ["--cluster-secret", SECRET, "--protected-mode", "no", "--gateway-port", &GATEWAY_PORT.to_string()];
-    let flags = [SHORT_TIMEOUT, LINGER, &network_flags, &["--dir", "{dir}", "--maxmemory", "128mb"]].concat();
+    let flags = [SHORT_TIMEOUT, LINGER, &network_flags, &["--dir", "{dir}", "--maxmemory", MEMORY]].concat();
     let mut cluster = Cluster::start_on(&network, 0, NODES, &flags);
     cluster.wait_ok();
     let period = duration_from_env("LARDER_TEST_SOAK_SECONDS", DURATION) / PERIODS;
