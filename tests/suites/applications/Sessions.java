@@ -6,6 +6,7 @@ import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.Scanner;
+import java.util.UUID;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.event.EventListener;
@@ -36,6 +37,7 @@ public class Sessions {
         }
         S session = sessions.createSession();
         session.setAttribute("user", "visitor");
+        session.setAttribute("csrfToken", UUID.randomUUID().toString());
         session.setMaxInactiveInterval(Duration.ofSeconds(Long.parseLong(argument)));
         sessions.save(session);
         return session.getId();

@@ -18,9 +18,9 @@ class Page(models.Model):
     text = models.TextField()
 
 
-def edit_or_read(number, text=None):
-    if text:
-        Page(pk=int(number), text=text).save()
+def edit_or_read(number, *words):
+    if words:
+        Page(pk=int(number), text=" ".join(words)).save()
         return "ok"
     return Page.objects.get(pk=int(number)).text
 

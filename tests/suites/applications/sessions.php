@@ -2,7 +2,7 @@
 // A site with a login form, whose sessions phpredis stores.
 
 ini_set('session.save_handler', 'redis');
-ini_set('session.save_path', 'tcp://127.0.0.1:6379');
+ini_set('session.save_path', 'tcp://127.0.0.1:' . getenv('REDIS_PORT'));
 ini_set('session.gc_maxlifetime', '1440');
 session_start();
 

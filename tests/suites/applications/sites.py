@@ -240,7 +240,7 @@ SITES = {
     ),
     "MediaWiki": Site(
         WIKI_PORT,
-        [[*WIKI_SETTINGS, f"REDIS_PORT={servers.PORT}", "WIKI_TIMEOUT=60", *php_server(WIKI_PORT, "-t", WIKI)]],
+        [[*WIKI_SETTINGS, "WIKI_TIMEOUT=60", *php_server(WIKI_PORT, "-t", WIKI)]],
         [
             Action("the front page", front_page, {"status": 200, "url": "/index.php/Main_Page", "text": True}),
             Action("a login and an edit", login_and_edit, {"url": "/index.php/Sandbox", "logged in": True, "new text": True}),

@@ -1,5 +1,6 @@
 """An API whose logout revokes a token as Flask-JWT-Extended recommends: a key with the token's id and lifetime."""
 
+import os
 from datetime import timedelta
 
 import flask
@@ -9,7 +10,7 @@ import redis
 app = flask.Flask(__name__)
 app.config["JWT_SECRET_KEY"] = "a secret that only this test suite uses"
 manager = jwt.JWTManager(app)
-blocklist = redis.Redis()
+blocklist = redis.Redis(port=int(os.environ["REDIS_PORT"]))
 
 
 @manager.token_in_blocklist_loader
