@@ -244,7 +244,7 @@ parameters! {
         save_max_rate: u64 = Param::memory("save-max-rate", 0, SIZE_MAX, "100mb").mutable();
     }
     "Flash tier" {
-        /// Size of a file that keeps long strings which would be evicted; 0 for none. It is experimental, and needs a single server with a local SSD.
+        /// Size of a file that keeps long values which would be evicted; 0 for none. It is experimental, and needs a single server with a local SSD.
         flash_size: u64 = Param::memory("flash-size", 0, SIZE_MAX, "0");
         /// Directory of that file; empty for `dir`.
         flash_dir: String = Param::typed("flash-dir", "");

@@ -12,9 +12,8 @@ import random
 import sys
 import time
 
-from harness import Server, encode
+from harness import MB, Server, encode
 
-MB = 1 << 20
 REQUESTS = {
     "strings": lambda key, element: encode("SET", key, element),
     "hashes": lambda key, element: encode("HSET", key, element, 1),

@@ -7,6 +7,8 @@ import socket
 import subprocess
 import time
 
+MB = 1 << 20
+
 
 def encode(*words):
     words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
@@ -87,20 +89,15 @@ class Server:
         return next(int(line.split()[1]) * 1024 for line in lines if line.startswith(f"{field}:"))
 
     def cpu_seconds(self):
-        """The CPU time of all threads, the kernel's included. Unlike `cpu_times`, it is not rounded to ticks."""
+        """The CPU time of all threads, the kernel's included."""
         clock = ctypes.c_int()
         if error := ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock)):
             raise OSError(error, "cannot read the server's CPU time")
         return time.clock_gettime(clock.value)
 
-    def cpu_times(self):
-        """Seconds in user space and in the kernel."""
-        fields = pathlib.Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-        return [int(ticks) / os.sysconf("SC_CLK_TCK") for ticks in fields[11:13]]
-
 
 @contextlib.contextmanager
-def larder_cluster(program, *flags):
+def larder_cluster(program, *flags, wrapper=()):
     """Three nodes that serve all slots when the `with` block begins. Each has a `gateway_port` and a `metrics_port`."""
     cluster_ports = [reserve_port() for _ in range(3)]
     formation = ["--cluster-seeds", " ".join(f"127.0.0.1:{port}" for port in cluster_ports), "--cluster-bootstrap-expect", 3]
@@ -109,7 +106,7 @@ def larder_cluster(program, *flags):
         for cluster_port in cluster_ports:
             gateway_port, metrics_port = reserve_port(), reserve_port()
             ports = ["--cluster-port", cluster_port, "--gateway-port", gateway_port, "--metrics-port", metrics_port]
-            node = Server(program, *ports, *formation, *flags)
+            node = Server(program, *ports, *formation, *flags, wrapper=wrapper)
             node.gateway_port, node.metrics_port = gateway_port, metrics_port
             nodes.append(stack.enter_context(node))
         for node in nodes:

@@ -8,9 +8,8 @@ import sys
 import threading
 import time
 
-from harness import Client, Server, encode, reserve_port
+from harness import MB, Client, Server, encode, reserve_port
 
-MB = 1 << 20
 PROGRAM, SECONDS = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 0
 
 
@@ -76,7 +75,7 @@ def single_attacks():
     for name, attack in ATTACKS.items():
         with Server(PROGRAM, "--maxmemory", "200mb", "--compression", "no", password="secret") as server:
             attack(server)
-            print(f"{name}: peak {server.status_bytes('VmHWM') // MB} MB, {sum(server.cpu_times()):.2f} s of CPU", flush=True)
+            print(f"{name}: peak {server.status_bytes('VmHWM') // MB} MB, {server.cpu_seconds():.2f} s of CPU", flush=True)
 
 
 def silent_connections():

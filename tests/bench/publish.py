@@ -3,10 +3,18 @@ import os
 import pathlib
 import re
 import subprocess
+import sys
 
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 BENCHMARKS = REPOSITORY / "docs/benchmarks.md"
 FRONT_PAGE = REPOSITORY / "README.md"
+# The exit status of a benchmark that has measured all, and found that Larder misses a goal.
+MISSED_GOAL = 3
+
+
+def add_options(parser):
+    parser.add_argument("--server", default="target/release/larder", help="a release build of Larder; default: %(default)s")
+    parser.add_argument("--update", action="store_true", help="write the published results; this is for tests/bench/all")
 
 
 def version_line(program):
@@ -42,3 +50,16 @@ def replace(page, part, *paragraphs):
     if count != 1:
         raise SystemExit(f"{page} must have the markers of {part} once.")
     page.write_text(text)
+
+
+def report(options, part, *paragraphs):
+    """Prints results. With --update, they also replace their part of the page of results."""
+    print(*paragraphs, sep="\n\n")
+    if options.update:
+        replace(BENCHMARKS, part, *paragraphs)
+
+
+def check_goals(missed):
+    if missed:
+        print(f"Larder misses a goal: {'; '.join(missed)}", file=sys.stderr)
+        sys.exit(MISSED_GOAL)

@@ -3,7 +3,7 @@
 # The picture has its own background, because a page's theme need not be that of the system.
 STYLE = """
 text { font: 12px sans-serif; fill: #1f2328 } .title { font-weight: bold; font-size: 14px } .back { fill: #fff }
-.grid { stroke: #d8dee4 } .limit { stroke: #1f2328; stroke-dasharray: 4 3 } polygon { fill-opacity: 0.3; stroke-width: 1.5; stroke-linejoin: round }
+.curve { stroke-width: 2 } .grid { stroke: #d8dee4 } .limit { stroke: #1f2328; stroke-dasharray: 4 3 } polygon { fill-opacity: 0.3; stroke-width: 1.5; stroke-linejoin: round }
 .Redis, .loss { fill: #c2570c; stroke: #c2570c } .Larder { fill: #0969da; stroke: #0969da } .tie { fill: #8c959f; stroke: #8c959f }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 } .back { fill: #0d1117 } .grid { stroke: #30363d } .limit { stroke: #e6edf3 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """The CPU time of a SET that waits for its replica, beside the same SET without that wait.
 
-    tests/bench/write_acks.py target/release/larder [--update]
+    tests/bench/write_acks.py --server BINARY [--update]
 
 It needs redis-benchmark. With --update it writes its table to docs/benchmarks.md.
 """
@@ -32,8 +32,7 @@ def cpu_us(nodes, primary, mode, load):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("server")
-    parser.add_argument("--update", action="store_true", help="write the table to docs/benchmarks.md")
+    publish.add_options(parser)
     options = parser.parse_args()
     rows = []
     with larder_cluster(options.server, "--threads", 1) as nodes:
@@ -43,10 +42,7 @@ def main():
             free, waiting = map(statistics.median, zip(*turns))
             rows.append([str(load[0]), str(load[1]), f"{free:.1f} µs", f"{waiting:.1f} µs", f"{waiting / free:.1f} ×"])
     table = publish.table(["connections", "pipeline", "without the wait", "with it", "ratio"], rows)
-    print(table)
-    if options.update:
-        source = f"Medians of {TURNS} alternating turns, with a {publish.build_name(options.server)}."
-        publish.replace(publish.BENCHMARKS, "write-acks", table, source)
+    publish.report(options, "write-acks", table)
 
 
 if __name__ == "__main__":

@@ -305,8 +305,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     // The lookup of `to` may have removed an expired entry, which invalidates earlier results for `from`.
     //
-    // A large value is copied under the lock of its shard, so that the copy is consistent (duration: `cargo bench
-    // --bench store -- large`).
+    // A large value is copied under the lock of its shard, so that the copy is consistent.
     let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
     let replaced_bytes = target.map_or(0, |target| cx.data.db_by_number(&to, to_db).entry_bytes(target));
     // The copy of a compressed string may stay plain.

@@ -2,7 +2,7 @@
 //!
 //! All observers receive the same [`change::Change`] under the shard's lock. Only replicas and slot migrations read
 //! it from the log. WATCH must know of a change before the lock is released, and no local observer needs the value,
-//! which the log has to copy. See "Replicas" in `docs/benchmarks.md` for the cost of the log.
+//! which the log has to copy.
 //!
 //! ```text
 //! observers     all observers of one database, and its hidden slots

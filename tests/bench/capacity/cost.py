@@ -10,12 +10,6 @@ from filling import Cache, Filling, Hashes, Strings
 from harness import encode
 
 ROUNDS, ROUND_REQUESTS = 10, 4_000
-# The pipelines of SETs whose latency `tail_rows` measures on each server, and the length of one.
-TAIL_SAMPLES, TAIL_PIPELINE = 1_000_000, 16
-# Requests between two looks at the state of compression.
-POLL_REQUESTS = 500
-# Longest time for a training and its sweep, in seconds.
-SWEEP_LIMIT_S = 300
 # The reads go to this share of the held keys, the newest ones.
 READ_SHARE = 0.2
 # The number of active sessions, and of their requests for each new session.
@@ -124,34 +118,3 @@ def steady_rows(programs, batches, options):
                 run(cache, requests, ROUND_REQUESTS, pipeline, cost)
                 cost.cpu_seconds += cache.cpu_seconds() - before
             yield [f"{command}, {f'pipeline {pipeline}' if pipeline > 1 else 'no pipeline'}", *(cost.cell() for cost in costs)]
-
-
-def tail_rows(programs, batches, options):
-    """The rare latencies of pipelined SETs. `programs` has the programs by name. The servers are full, and take turns."""
-    with full_caches(programs.values(), batches, options) as (caches, fillings):
-        sources = list(map(writes, caches, fillings))
-        costs = [Cost() for _ in caches]
-        while (done := len(costs[0].latencies)) < TAIL_SAMPLES:
-            if done % (TAIL_SAMPLES // 10) == 0:
-                print(f"{done:,} of {TAIL_SAMPLES:,} pipelines", flush=True)
-            for cache, requests, cost in zip(caches, sources, costs):
-                run(cache, requests, ROUND_REQUESTS, TAIL_PIPELINE, cost)
-    for name, cost in zip(programs, costs):
-        yield [name, *(f"{time_us:,.0f}" for time_us in cost.percentiles_us(0.5, 0.99, 0.999, 0.9999))]
-
-
-def sweep_rows(program, batches, options):
-    """Larder is full of plain values when compression begins. The CPU time includes the training and the sweep."""
-    for command, source in COMMANDS[type(batches[0])].items():
-        with Cache(program, options.megabytes, options.threads, "--compression", "no") as cache:
-            filling, cost = Filling(batches), Cost()
-            filling.until_steady(cache)
-            requests = source(cache, filling)
-            before, began = cache.cpu_seconds(), time.monotonic()
-            cache.client.call("CONFIG", "SET", "compression", "auto")
-            while cache.compression_state() != "on":
-                if time.monotonic() - began > SWEEP_LIMIT_S:
-                    raise SystemExit(f"Compression was not on after {SWEEP_LIMIT_S} s.")
-                run(cache, requests, POLL_REQUESTS, 1, cost)
-            cost.cpu_seconds = cache.cpu_seconds() - before
-            yield [f"{command}, no pipeline, in the {time.monotonic() - began:.1f} s of training and sweep", cost.cell()]

@@ -3,16 +3,13 @@
 Each pass over a corpus replaces the first two bytes of its keys, which all of them share, by the number of the pass. So the
 keys are new and keep their length. A batch is encoded once, as the parts between these bytes.
 """
-import hashlib
 import itertools
 import pickle
 import random
-import time
 
 import real_values
-from harness import Server, encode
+from harness import MB, Server, encode
 
-MB = 1 << 20
 # A batch ends with the value that reaches this size. Larger replies would make a small cache evict keys.
 BATCH_BYTES = 48 << 10
 # Batches that are written before their replies are read, and before the next look at the evictions.
@@ -23,8 +20,6 @@ OK, NIL = b"+OK\r\n", b"$-1\r\n"
 # The corpus whose values are hashes.
 SPRING = "sessions-spring"
 END = b"the end of the replies"
-# INFO's sums of compressed values may be 250 ms old.
-STATISTICS_DELAY_S = 0.3
 
 
 def is_peer(program):
@@ -121,14 +116,7 @@ class Hashes(Batch):
             yield self.piece(b"EXPIRE", key, [b"%d" % TTL_S])
 
 
-def lengthen(key, length):
-    """Appends contexts with digests, as the keys of Drupal's render cache have them."""
-    while len(key) < length:
-        key += b":[context]=" + hashlib.sha256(key).hexdigest().encode()
-    return key[:length]
-
-
-def read_batches(folder, name, is_shuffled=True, as_hashes=False, key_bytes=None):
+def read_batches(folder, name, as_hashes=False):
     """Sizes drift within a source, so only a random order gives the same mix to servers that hold different numbers of keys."""
     pairs, kind = list(real_values.pairs(folder, name)), Hashes
     if name == SPRING:
@@ -138,10 +126,7 @@ def read_batches(folder, name, is_shuffled=True, as_hashes=False, key_bytes=None
         pairs = [(key, {b"data": value, b"created": b"%d" % next(times), b"valid": b"1"}) for key, value in pairs]
     else:
         kind = Strings
-    if key_bytes:
-        pairs = [(lengthen(key, key_bytes), value) for key, value in pairs]
-    if is_shuffled:
-        random.Random(1).shuffle(pairs)
+    random.Random(1).shuffle(pairs)
     batches, first, size = [], 0, 0
     for end, (_, value) in enumerate(pairs, 1):
         size += kind.size(value)
@@ -182,11 +167,6 @@ class Cache(Server):
         # A hash may be evicted before its EXPIRE.
         if replies.replace(b":0\r\n", b":1\r\n") != expected:
             raise SystemExit(f"The server refused a write: {replies[max(replies.find(b'-'), 0) :][:200]}")
-
-    def plain_multiple(self):
-        """The memory that Larder's data would take without compression, as a multiple of the used memory."""
-        time.sleep(STATISTICS_DELAY_S)
-        return self.number("used_memory_plain") / self.number("used_memory")
 
 
 class Filling:

@@ -46,7 +46,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     let mut table = Table::new(&["system", "peak RSS / limit", "RSS at end MB", "refused", "items", "SETs"]);
     let mut goals = Vec::new();
     for system in &systems {
-        let server = Server::start(system, Some(LIMIT_BYTES), 0)?;
+        let server = Server::start(system, Some(LIMIT_BYTES))?;
         let mut client = Client::connect(&server)?;
         let (tally, peak_bytes) = churn(&server, &mut client, times * LIMIT_BYTES)?;
         let ratio = peak_bytes as f64 / LIMIT_BYTES as f64;

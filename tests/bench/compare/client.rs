@@ -1,4 +1,4 @@
-//! A blocking client for everything except the throughput load. It has at most one batch in flight, and every
+//! A blocking client for everything except the paced GETs. It has at most one batch in flight, and every
 //! wait is limited by the socket's timeout.
 
 use std::{

@@ -111,7 +111,7 @@ fn latencies(histogram: &Histogram<u64>) -> Vec<String> {
 }
 
 fn storm(system: &System, keys: u64) -> io::Result<(paced::Seen, Watched)> {
-    let server = Server::start(system, None, VALUE.len())?;
+    let server = Server::start(system, None)?;
     let mut client = Client::connect(&server)?;
     client.fill(LASTING_FIRST..LASTING_FIRST + LASTING, VALUE, Expiry::Never)?;
     let (due_ms, due) = due_time(&mut client, keys)?;

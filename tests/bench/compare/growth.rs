@@ -30,7 +30,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     let mut longest_us = None;
     let mut others: f64 = 0.0;
     for system in &systems {
-        let server = Server::start(system, None, VALUE.len())?;
+        let server = Server::start(system, None)?;
         let mut client = Client::connect(&server)?;
         client.ask(&["CONFIG", "SET", "latency-tracking-info-percentiles", "50 99 99.9 100"])?;
         let started = Instant::now();

@@ -1,10 +1,9 @@
-//! Larder side by side with other servers: one command, tables and ratios.
+//! The bounds that users feel, beside other servers: bytes per key, and delays while the cache grows, expires and evicts.
 //!
 //! ```text
-//! cargo bench --bench compare                                   everything (about an hour)
-//! cargo bench --bench compare -- --quick                        everything, small (a few minutes)
-//! cargo bench --bench compare -- throughput --rounds 3          one section: throughput, memory, growth,
-//!                                                               expiry, churn, types, pubsub, scripts
+//! cargo bench --bench compare                                   everything
+//! cargo bench --bench compare -- --quick                        everything, with fewer keys
+//! cargo bench --bench compare -- growth                         one section: memory, growth, expiry or churn
 //! cargo bench --bench compare -- memory --systems larder,redis  only these systems
 //! ```
 //! It needs two cores, `taskset` and `setpriv` (util-linux), and about 3 GB of memory; peers that are installed
@@ -13,24 +12,18 @@
 //! It must never judge by timing in a test: goals are printed as reached or missed, and the exit code is 0 either way.
 #![forbid(unsafe_code)]
 
-mod bare;
 mod churn;
 mod client;
 mod expiry;
 mod growth;
-mod load;
 mod machine;
 mod memory;
 mod paced;
-mod pubsub;
 #[path = "../random.rs"]
 mod random;
 mod report;
-mod scripts;
 mod server;
 mod system;
-mod throughput;
-mod types;
 mod wire;
 
 use std::{io, process::ExitCode};
@@ -42,14 +35,10 @@ use crate::system::{Kind, System};
 /// The sections that the command line can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Section {
-    Throughput,
     Memory,
     Growth,
     Expiry,
     Churn,
-    Types,
-    Pubsub,
-    Scripts,
 }
 
 /// Compare Larder with other servers on this machine.
@@ -61,15 +50,9 @@ pub struct Options {
     /// Fewer keys, rounds and seconds: a look, not a measurement
     #[arg(long)]
     quick: bool,
-    /// Rounds of the throughput section
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
-    rounds: Option<u32>,
-    /// Only these workloads of the sections throughput and memory, or commands of the sections types and scripts
+    /// Only these workloads of the section memory
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<String>,
-    /// Seconds of each throughput run
-    #[arg(long)]
-    seconds: Option<f64>,
     /// Only these systems, by the names in the tables
     #[arg(long, value_delimiter = ',')]
     systems: Vec<String>,
@@ -106,14 +89,10 @@ fn run(options: &Options) -> io::Result<()> {
             continue;
         }
         let outcome = match section {
-            Section::Throughput => throughput::run(options),
             Section::Memory => memory::run(options),
             Section::Growth => growth::run(options),
             Section::Expiry => expiry::run(options),
             Section::Churn => churn::run(options),
-            Section::Types => types::run(options),
-            Section::Pubsub => pubsub::run(options),
-            Section::Scripts => scripts::run(options),
         };
         // A failed section does not affect the others.
         if let Err(error) = outcome {
@@ -124,29 +103,14 @@ fn run(options: &Options) -> io::Result<()> {
     if failed.is_empty() { Ok(()) } else { Err(io::Error::other(format!("failed: {}", failed.join(", ")))) }
 }
 
-/// Runs the minimal event loop if the arguments request it. Returns its result.
-fn bare_loop() -> Option<io::Result<()>> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let [name, port, value_bytes] = words.as_slice() else {
-        return None;
-    };
-    let (Ok(port), Ok(value_bytes)) = (port.parse(), value_bytes.parse()) else {
-        return None;
-    };
-    (name == bare::SUBCOMMAND).then(|| bare::serve(port, value_bytes))
-}
-
 fn main() -> ExitCode {
-    let outcome = bare_loop().unwrap_or_else(|| {
-        let options = Options::parse();
-        // `cargo test --all-targets` starts this program without `--bench`. It must not measure then.
-        if !options.bench && options.sections.is_empty() {
-            println!("No measurement: run cargo bench --bench compare.");
-            return Ok(());
-        }
-        run(&options)
-    });
-    match outcome {
+    let options = Options::parse();
+    // `cargo test --all-targets` starts this program without `--bench`. It must not measure then.
+    if !options.bench && options.sections.is_empty() {
+        println!("No measurement: run cargo bench --bench compare.");
+        return ExitCode::SUCCESS;
+    }
+    match run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("compare: {error}");

@@ -118,7 +118,7 @@ impl Workload {
 
 fn ordinary(system: &System, workload: &Workload, step: usize) -> io::Result<Vec<f64>> {
     let value = vec![b'v'; *workload.value_bytes.end() as usize];
-    let server = Server::start(system, None, value.len())?;
+    let server = Server::start(system, None)?;
     let mut client = Client::connect(&server)?;
     let before = awake(system, &server, &mut client)?;
     let mut overheads = Vec::new();
@@ -135,7 +135,7 @@ fn ordinary(system: &System, workload: &Workload, step: usize) -> io::Result<Vec
 fn churned(system: &System, workload: &Workload, entries: u64) -> io::Result<f64> {
     let sets = entries * CHURN_ROUNDS;
     let sizes = &workload.value_bytes;
-    let server = Server::start(system, None, 0)?;
+    let server = Server::start(system, None)?;
     let mut client = Client::connect(&server)?;
     let before = awake(system, &server, &mut client)?;
     let value = vec![b'v'; *sizes.end() as usize];

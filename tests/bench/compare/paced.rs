@@ -5,6 +5,7 @@
 use std::{
     collections::VecDeque,
     io::{self, Read, Write},
+    net::SocketAddr,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
@@ -14,7 +15,6 @@ use hdrhistogram::Histogram;
 use mio::net::TcpStream;
 
 use crate::{
-    load::{connect, new_histogram},
     server::Server,
     wire::{Answer, Protocol, key},
 };
@@ -23,6 +23,8 @@ use crate::{
 const CONNECTIONS: usize = 8;
 /// Requests per second.
 const PER_SECOND: f64 = 10_000.0;
+/// Largest latency that the histogram distinguishes, in microseconds.
+const LATENCY_MAX_US: u64 = 60_000_000;
 const NAP: Duration = Duration::from_micros(50);
 
 /// Latencies in microseconds, and the number of wrong replies.
@@ -118,3 +120,17 @@ impl Lane {
         Ok(())
     }
 }
+
+/// A non-blocking connection without Nagle's delay.
+fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = std::net::TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    stream.set_nonblocking(true)?;
+    Ok(TcpStream::from_std(stream))
+}
+
+/// An empty histogram of microseconds, two significant digits.
+fn new_histogram() -> Histogram<u64> {
+    Histogram::new_with_max(LATENCY_MAX_US, 2).expect("two digits and this maximum are allowed")
+}
+

@@ -36,11 +36,11 @@ pub struct Server {
 
 impl Server {
     /// Starts `system` with at most `limit_bytes` of memory and waits until it accepts connections.
-    pub fn start(system: &System, limit_bytes: Option<u64>, value_bytes: usize) -> io::Result<Self> {
+    pub fn start(system: &System, limit_bytes: Option<u64>) -> io::Result<Self> {
         let mut failure = io::Error::other("not tried");
         for _ in 0..STARTS {
             let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-            let words = system.command(port, limit_bytes, value_bytes);
+            let words = system.command(port, limit_bytes);
             match Self::spawn(&words, port, system.protocol()) {
                 Ok(server) => return Ok(server),
                 Err(error) => failure = error,

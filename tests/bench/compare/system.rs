@@ -22,8 +22,6 @@ pub struct System {
 pub enum Kind {
     /// The server of this repository.
     Larder,
-    /// A minimal event loop without a store, which shows the cost of the sockets.
-    Bare,
     /// redis-server, with `allkeys-lru` if memory is limited.
     Redis,
     /// valkey-server, with `allkeys-lru` if memory is limited.
@@ -35,14 +33,13 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order in which they take turns.
-    pub const ALL: [Self; 6] =
-        [Self::Larder, Self::Bare, Self::Redis, Self::Valkey, Self::Memcached, Self::Pogocache];
+    pub const ALL: [Self; 5] =
+        [Self::Larder, Self::Redis, Self::Valkey, Self::Memcached, Self::Pogocache];
 
     /// The name in tables and on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Larder => "larder",
-            Self::Bare => "bare",
             Self::Redis => "redis",
             Self::Valkey => "valkey",
             Self::Memcached => "memcached",
@@ -55,7 +52,6 @@ impl Kind {
             Self::Larder => env::var_os("LARDER_BENCH_LARDER")
                 .or(option_env!("CARGO_BIN_EXE_larder").map(Into::into))
                 .map(PathBuf::from),
-            Self::Bare => env::current_exe().ok(),
             Self::Redis => on_path("redis-server"),
             Self::Valkey => on_path("valkey-server"),
             Self::Memcached => on_path("memcached"),
@@ -85,8 +81,8 @@ impl System {
     }
 
     /// The command that starts the system with one thread on a loopback port. With `limit_bytes` it evicts at
-    /// that limit. `value_bytes` is the size of replies from the minimal event loop.
-    pub fn command(&self, port: u16, limit_bytes: Option<u64>, value_bytes: usize) -> Vec<String> {
+    /// that limit.
+    pub fn command(&self, port: u16, limit_bytes: Option<u64>) -> Vec<String> {
         let mut words = vec![self.program.display().to_string()];
         let mut add = |text: String| words.extend(text.split_whitespace().map(|word| word.replace("''", "")));
         let limit = limit_bytes.unwrap_or(0);
@@ -98,7 +94,6 @@ impl System {
                 add(format!("--port {port} --bind 127.0.0.1 --threads 1 --metrics-port 0 --compression no"));
                 add(format!("--maxmemory {limit} --maxmemory-policy allkeys-lru"));
             }
-            Kind::Bare => add(format!("{} {port} {value_bytes}", crate::bare::SUBCOMMAND)),
             Kind::Redis | Kind::Valkey => {
                 add(format!("--port {port} --bind 127.0.0.1 --save '' --appendonly no --io-threads 1"));
                 if limit > 0 {

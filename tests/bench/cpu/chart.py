@@ -30,21 +30,20 @@ def draw(report):
     column_step = (WIDTH - LEFT) / len(peers)
     unit = (column_step - NUMBER_WIDTH - GAP) / highest
     bottom = TOP + ROW_STEP * len(results)
-    method = f"One worker on one core ({escape(report['processor'])}), 50 connections, medians of {report['rounds']} paired rounds."
+    method = f"One worker on one core, 50 connections, medians of {report['rounds']} paired rounds. Measured with a {report['build']}."
     parts = [
         text(MARGIN, 28, "Larder's CPU time per request, as a multiple of each peer's", kind="title"),
         text(MARGIN, 48, "Shorter is better. The dashed line is the peer. Values have 100 bytes unless the row names others."),
         text(LEFT - GAP, TOP - 22, "Larder", "end", "title"),
         text(MARGIN, bottom + 30, method),
+        text(MARGIN, bottom + 30 + NOTE_STEP, "Gateway: all processes of three nodes, beside nutcracker with three servers. No side has replicas."),
     ]
-    notes = dict.fromkeys(f"* Measured with a {result['build']} ({result['processor']})." for result in results if "build" in result)
-    parts += [text(MARGIN, bottom + 30 + NOTE_STEP * at, escape(note)) for at, note in enumerate(notes, 1)]
     for at, (kind, words) in enumerate(LEGEND.items()):
         x = MARGIN + 160 * at
         parts += [bar(x, bottom + 8, BAR_HEIGHT, kind), text(x + BAR_HEIGHT + 6, bottom + 8, words)]
     for row, result in enumerate(results):
         y = TOP + ROW_STEP * row
-        parts += [line(MARGIN, y - 16, WIDTH - GAP, y - 16), text(MARGIN, y, result["title"] + " *" * ("build" in result))]
+        parts += [line(MARGIN, y - 16, WIDTH - GAP, y - 16), text(MARGIN, y, result["title"])]
         parts.append(text(LEFT - GAP, y, f"{result['microseconds']['Larder']:.1f} µs", "end"))
         for column, peer in enumerate(peers):
             x, ratio = LEFT + column * column_step + NUMBER_WIDTH, result["ratios"].get(peer)
@@ -55,4 +54,4 @@ def draw(report):
     for column, peer in enumerate(peers):
         x = LEFT + column * column_step + NUMBER_WIDTH
         parts += [text(x - 30, TOP - 22, escape(peer), kind="title"), line(x + unit, TOP - 16, x + unit, bottom - 16, "limit")]
-    return document(WIDTH, bottom + 46 + NOTE_STEP * len(notes), parts)
+    return document(WIDTH, bottom + 46 + NOTE_STEP, parts)

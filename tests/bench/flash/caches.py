@@ -8,9 +8,8 @@ import struct
 import subprocess
 import time
 
-from harness import Client, Server, reserve_port
+from harness import MB, Client, Server, reserve_port
 
-MB = 1 << 20
 KEY, KEY_BYTES = b"key:%016d", 20
 # Each value is another part of a pool of random bytes. The pool is far larger than a dictionary, so values do not shrink.
 POOL_BYTES, POOL_STRIDE = 64 * MB, 1_000_003

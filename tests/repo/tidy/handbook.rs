@@ -133,7 +133,7 @@ fn names_in_builds_exist() {
         "Cargo.toml",
         "tests/Cargo.toml",
         "tests/repo/tidy/Cargo.toml",
-        "tests/bench/neighbour.py",
+        "tests/bench/all",
         "tests/run",
     ];
     let named = tests.chain(others.map(str::to_owned));
