@@ -250,7 +250,10 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
             let command = ClusterCommand { target: target_of(task.server())?, task: *task };
             Invocation::run(move || command.run())
         }
-        Task::Estimate(args) => Invocation::run(move || estimate::run(&args, &complain)),
+        Task::Estimate(args) => {
+            let config = Sources::new(None, &defaults.environment).configure()?.config;
+            Invocation::run(move || estimate::run(&args, &config, &complain))
+        }
         Task::Import { import, server } => {
             let (target, config) = defaults.target(&server)?;
             let transfer = Transfer::import(&import, &config)?;

@@ -37,7 +37,7 @@ def freeze_keys(redis):
 
 def estimate(program, source):
     text = subprocess.run([program, "estimate", source], capture_output=True, text=True)
-    if not (found := re.match(r"Larder would need about ([\d.]+) (\w+)", text.stdout)):
+    if not (found := re.match(r"Larder would need (?:at most )?about ([\d.]+) (\w+)", text.stdout)):
         raise SystemExit(text.stdout + text.stderr)
     return float(found[1]) * UNITS[found[2]]
 

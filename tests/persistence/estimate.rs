@@ -9,7 +9,7 @@ use crate::data::larder;
 use crate::from_redis::url;
 use crate::support::documents::{Kind, count, info, noise, wait_until_compressed};
 use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
+use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool::{self, Finished};
 
 const KEYS: usize = 10_000;
@@ -85,15 +85,75 @@ fn a_large_source_is_read_at_a_bounded_rate() {
 }
 
 #[test]
+fn the_replies_do_not_make_a_full_source_evict() {
+    let Some(redis) = Server::start_redis(&["--maxmemory-policy", "allkeys-lru"]) else { return };
+    let mut client = redis.connect();
+    for number in 0..100 {
+        assert_eq!(client.cmd(&["SET", &format!("image:{number}"), &noise(number, 100_000)]).text(), "OK");
+    }
+    let limit_bytes = count(&mut client, "used_memory") + (1 << 20);
+    client.check(&format!("CONFIG SET maxmemory {limit_bytes}"), "OK");
+    estimated_bytes(&estimate(&[&url(redis.address())]));
+    assert_eq!(count(&mut client, "evicted_keys"), 0);
+}
+
+#[test]
+fn values_that_are_not_read_give_only_an_upper_bound() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    redis.connect().check("SETRANGE large 5000000 x", "5000001");
+    let output = estimate(&[&url(redis.address())]);
+    assert!(output.stdout.starts_with("Larder would need at most about"), "{}", output.all());
+}
+
+#[test]
+fn a_large_hash_tag_spoils_the_sample_of_a_cluster() {
+    let dir = TempDir::new().expect("a directory");
+    let bus_port = reserve_port().to_string();
+    let flags = [
+        "--dir",
+        dir.path().to_str().expect("UTF-8"),
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        &bus_port,
+    ];
+    let Some(redis) = Server::start_redis(&flags) else { return };
+    let mut client = redis.connect();
+    client.check("CLUSTER ADDSLOTSRANGE 0 16383", "OK");
+    wait_until("the cluster is up", || client.line("CLUSTER INFO").text().contains("cluster_state:ok"));
+    Kind::Page.write(&mut client, 0..KEYS);
+    // SCAN begins with the slot of this tag.
+    for number in 0..KEYS / 4 {
+        client.check(&format!("SET job:{{06S}}:{number} waiting"), "OK");
+    }
+    assert_no_number(&estimate(&[&url(redis.address()), "--seconds", "1"]), "hash tag");
+}
+
+#[test]
+fn an_error_of_the_source_names_no_key() {
+    for command in ["MEMORY", "DUMP"] {
+        let Some(redis) = Server::start_redis(&["--rename-command", command, ""]) else { return };
+        redis.connect().check("SET session:hidden 1", "OK");
+        let output = estimate(&[&url(redis.address())]);
+        assert_no_number(&output, command);
+        assert!(!output.all().contains("hidden"), "{}", output.all());
+    }
+}
+
+#[test]
 fn it_names_the_commands_settings_and_keys_that_would_not_work() {
     let flags = ["--io-threads", "2", "--tls-key-file-pass", "hidden-value"];
     let Some(redis) = Server::start_redis(&flags) else { return };
     redis.connect().check("VADD vectors VALUES 2 1 0 a", "1");
     let output = estimate(&[&url(redis.address())]);
     assert_no_number(&output, "when the cache is warm");
-    for part in
-        ["VADD: 1 call", "io-threads is ignored", "tls-key-file-pass is refused", "a type that Larder lacks"]
-    {
+    for part in [
+        "VADD: 1 call",
+        "maxmemory-policy must be set",
+        "io-threads is ignored",
+        "tls-key-file-pass is refused",
+        "a type that Larder lacks",
+    ] {
         assert!(output.stdout.contains(part), "{part}: {}", output.all());
     }
     assert!(!output.all().contains("hidden-value"));
@@ -105,15 +165,14 @@ fn a_refused_command_costs_only_its_part() {
     let mut client = redis.connect();
     Kind::Page.write(&mut client, 0..KEYS);
     let source = format!("redis://reader:secret@{}", redis.address());
-    client.check("ACL SETUSER reader on >secret ~* +@read +info -memory", "OK");
+    // Redis 6 has no PEXPIRETIME.
+    client.check("ACL SETUSER reader on >secret ~* +@read +info -pexpiretime", "OK");
     let output = estimate(&[&source]);
     assert_eq!(output.status.code(), Some(2));
-    for part in
-        ["Larder would need", "refuses MEMORY USAGE", "The settings are not checked", "has all commands"]
-    {
+    for part in ["Larder would need", "The settings are not checked", "has all commands"] {
         assert!(output.stdout.contains(part), "{part}: {}", output.all());
     }
-    for command in ["dump", "scan", "info"] {
+    for command in ["dump", "memory", "scan", "info"] {
         client.check(&format!("ACL SETUSER reader -{command}"), "OK");
         assert_no_number(&estimate(&[&source]), command);
     }

@@ -229,6 +229,12 @@ fn a_source_with_the_default_tls_settings_is_followed() {
     assert_fails(&tool::run(import.env("LARDER_TLS_CA_CERT_FILE", &other), b""), "tls-ca-cert-file");
     let output = tool::run(import.env("LARDER_TLS_CA_CERT_FILE", &certificate), b"");
     assert!(output.stdout.contains("1 key is equal, and none differs"), "{}", output.all());
+
+    let mut estimate = Command::new(import.get_program());
+    estimate.args(["estimate", &format!("rediss://127.0.0.1:{port}"), "--source-cacert", &certificate]);
+    let output =
+        tool::run(estimate.env("LARDER_TLS_CERT_FILE", &certificate).env("LARDER_TLS_KEY_FILE", &key), b"");
+    assert!(output.stdout.contains("when the cache is warm"), "{}", output.all());
 }
 
 #[test]

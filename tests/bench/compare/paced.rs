@@ -133,4 +133,3 @@ fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_max(LATENCY_MAX_US, 2).expect("two digits and this maximum are allowed")
 }
-

@@ -33,8 +33,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order in which they take turns.
-    pub const ALL: [Self; 5] =
-        [Self::Larder, Self::Redis, Self::Valkey, Self::Memcached, Self::Pogocache];
+    pub const ALL: [Self; 5] = [Self::Larder, Self::Redis, Self::Valkey, Self::Memcached, Self::Pogocache];
 
     /// The name in tables and on the command line.
     pub fn name(self) -> &'static str {

@@ -129,13 +129,8 @@ fn missing(line: &str, sources: &str) -> Vec<String> {
 #[test]
 fn names_in_builds_exist() {
     let tests = files("tests", ".rs").into_iter().filter(|file| !file.starts_with("tests/repo/tidy/"));
-    let others = [
-        "Cargo.toml",
-        "tests/Cargo.toml",
-        "tests/repo/tidy/Cargo.toml",
-        "tests/bench/all",
-        "tests/run",
-    ];
+    let others =
+        ["Cargo.toml", "tests/Cargo.toml", "tests/repo/tidy/Cargo.toml", "tests/bench/all", "tests/run"];
     let named = tests.chain(others.map(str::to_owned));
     let sources: String = named.map(|file| format!("{file}\n{}", read(&file))).collect();
     let mut wrong = Vec::new();

@@ -69,6 +69,11 @@ fn difference(name: &str, value: &str) -> Option<String> {
                 .to_owned(),
         );
     }
+    if name == "maxmemory-policy" && value == "noeviction" {
+        return Some(
+            "must be set if no key may be evicted, because Larder's default is allkeys-lru".to_owned(),
+        );
+    }
     match effect(name, value) {
         Effect::Refused(why) => Some(format!("is refused: {why}")),
         Effect::Ignored(why) => Some(format!("is ignored: {why}")),

@@ -54,13 +54,12 @@ pub(crate) struct EstimateArgs {
     seconds: u64,
 }
 
-/// Returns the report. A part that cannot be found out is replaced by the reason.
+/// Returns the report. A part that cannot be found out is replaced by the reason. `config` has the files for TLS.
 ///
 /// # Errors
 /// The source cannot be reached or read.
-pub(crate) fn run(args: &EstimateArgs, report: Report<'_>) -> anyhow::Result<Output> {
-    let origin =
-        Origin::parse(slice::from_ref(&args.source), args.source_cacert.as_ref(), &Config::default());
+pub(crate) fn run(args: &EstimateArgs, config: &Config, report: Report<'_>) -> anyhow::Result<Output> {
+    let origin = Origin::parse(slice::from_ref(&args.source), args.source_cacert.as_ref(), config);
     let (sample, checks) = match origin.context("estimate")? {
         Origin::File(path) => {
             let sample =
@@ -69,12 +68,12 @@ pub(crate) fn run(args: &EstimateArgs, report: Report<'_>) -> anyhow::Result<Out
             (Ok(sample), vec![Ok(hint.to_owned())])
         }
         Origin::Servers { seeds, only_db } => {
-            let servers = Topology::discover(&seeds).context("cannot use the source")?.primaries;
+            let topology = Topology::discover(&seeds).context("cannot use the source")?;
             let checks = vec![
-                differences::commands(&servers).context("The commands are not checked"),
-                differences::settings(&servers).context("The settings are not checked"),
+                differences::commands(&topology.primaries).context("The commands are not checked"),
+                differences::settings(&topology.primaries).context("The settings are not checked"),
             ];
-            (sampler::sample(&servers, only_db, args.seconds, report), checks)
+            (sampler::sample(&topology, only_db, args.seconds, report), checks)
         }
     };
     let skipped = sample.as_ref().ok().and_then(Sample::skipped_line).map(Ok);

@@ -3,6 +3,7 @@
 //! SCAN returns keys in the order of their hashes, so its first ones are a random sample. Each database of each server is a
 //! *stratum*, and all strata are read to the same share.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
@@ -10,12 +11,14 @@ use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use super::scale::{SampledKey, Scale};
-use super::summary::Sample;
+use super::summary::{LARGER_SAMPLE, Sample};
 use crate::transfer::{ProgressTimer, Report};
 use larder_base::clock::Clock;
+use larder_base::slot::{Slot, slot_of};
 use larder_base::text::{count, counted, size};
 use larder_client::connection::{ServerConnection, text_of};
 use larder_client::endpoint::ServerTarget;
+use larder_client::topology::Topology;
 use larder_persistence::redis::follow::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
 
 /// The bounds of the rate, for all servers together.
@@ -23,6 +26,10 @@ const KEYS_PER_SECOND: u64 = 5_000;
 const BYTES_PER_SECOND: u64 = 10 << 20;
 /// Keys of one pipeline.
 const BATCH_KEYS: u64 = 50;
+/// The values of one pipeline, unless it has only one. A full source evicts keys for its replies.
+const BATCH_BYTES: u64 = 64 << 10;
+/// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than this part of it.
+const TAG_SHARE_MAX: f64 = 0.05;
 /// A larger value is not read, because its DUMP would delay the source's clients.
 const VALUE_BYTES_MAX: u64 = 1 << 20;
 
@@ -53,34 +60,49 @@ struct Sampler {
     scale: Scale,
     clock: Clock,
     unread_keys: u64,
-    /// The source's error for MEMORY USAGE.
-    refusal: Option<String>,
+    /// The scanned keys that may have a hash tag, by their slot.
+    tagged_keys: BTreeMap<Slot, u64>,
 }
 
 /// Samples all primaries of a source for about this time, or until all keys are read.
 ///
 /// # Errors
-/// A server does not answer, or refuses INFO, SELECT, SCAN, DUMP or PTTL.
+/// A server does not answer, or refuses INFO, SELECT, SCAN, MEMORY USAGE, DUMP or PTTL. Or the sample is not random.
 pub(super) fn sample(
-    servers: &[ServerTarget],
+    topology: &Topology,
     only_db: Option<u64>,
     seconds: u64,
     report: Report<'_>,
 ) -> anyhow::Result<Sample> {
     let clock = Clock::system();
     let scale = Scale::new(clock.wall_ms());
-    let mut sampler =
-        Sampler { connections: Vec::new(), strata: Vec::new(), scale, clock, unread_keys: 0, refusal: None };
+    let mut sampler = Sampler {
+        connections: Vec::new(),
+        strata: Vec::new(),
+        scale,
+        clock,
+        unread_keys: 0,
+        tagged_keys: BTreeMap::new(),
+    };
     let mut source_bytes = 0_u64;
-    for server in servers {
+    for server in &topology.primaries {
         source_bytes = source_bytes.saturating_add(sampler.add_server(server)?);
     }
+    let all_strata = sampler.strata.len();
     sampler.strata.retain(|stratum| only_db.is_none_or(|db| db == stratum.db));
     sampler.run(seconds, report)?;
+    let is_partial = sampler.strata.iter().any(|stratum| stratum.cursor.is_some());
+    let keys_before = sampler.strata.iter().fold(0_u64, |sum, stratum| sum.saturating_add(stratum.keys));
+    if !is_partial && sampler.scanned_keys() < keys_before / 2 {
+        bail!("the source has lost most of its keys meanwhile; try again when the cache is warm");
+    }
     let mut notes = Vec::new();
-    if let Some(refusal) = &sampler.refusal {
-        notes
-            .push(format!("The sizes at the source are missing, because it refuses MEMORY USAGE: {refusal}"));
+    if is_partial && sampler.strata.len() < all_strata {
+        source_bytes = 0;
+        notes.push(
+            "The sample may have missed large keys. That can only be checked for all databases together."
+                .to_owned(),
+        );
     }
     if sampler.unread_keys > 0 {
         notes.push(format!(
@@ -89,18 +111,21 @@ pub(super) fn sample(
             counted(sampler.unread_keys, "key")
         ));
     }
-    let is_by_slot = servers.len() > 1;
-    if is_by_slot && sampler.strata.iter().any(|stratum| stratum.cursor.is_some()) {
+    if is_partial && topology.is_cluster {
+        let keys_max = TAG_SHARE_MAX * sampler.scanned_keys() as f64;
+        if sampler.tagged_keys.values().any(|keys| *keys as f64 > keys_max) {
+            bail!("one hash tag has too much of the sample; {LARGER_SAMPLE}");
+        }
         notes.push(
-            "The sample has whole slots. If a few hash tags have most keys, use the RDB file of each node."
+            "The sample has whole slots. If a hash tag has many keys, use the RDB file of each node."
                 .to_owned(),
         );
     }
     Ok(Sample {
         weights: sampler.strata.iter().map(Stratum::weight).collect(),
-        source_bytes: if only_db.is_none() && sampler.refusal.is_none() { source_bytes } else { 0 },
+        source_bytes,
         measured: sampler.scale.finish(),
-        is_by_slot,
+        is_by_slot: topology.is_cluster,
         notes,
     })
 }
@@ -140,20 +165,25 @@ impl Sampler {
             let began_ms = self.clock.mono_ms();
             let names = self.scan(number)?;
             let keys = BATCH_KEYS.max(names.len() as u64);
-            let bytes = self.read(number, names)?;
-            let due_ms = began_ms
-                + (keys * 1000).div_ceil(KEYS_PER_SECOND).max((bytes * 1000).div_ceil(BYTES_PER_SECOND));
-            thread::sleep(Duration::from_millis(due_ms.saturating_sub(self.clock.mono_ms())));
+            self.read(number, names)?;
+            self.wait_until(began_ms + (keys * 1000).div_ceil(KEYS_PER_SECOND));
             if timer.has_elapsed(self.clock.mono_ms()) {
-                let keys = self.strata.iter().map(|stratum| stratum.scanned_keys).sum();
                 report(&format!(
                     "{} keys sampled, at most {} s to go",
-                    count(keys),
-                    end_ms.saturating_sub(due_ms) / 1000
+                    count(self.scanned_keys()),
+                    end_ms.saturating_sub(began_ms) / 1000
                 ));
             }
         }
         Ok(())
+    }
+
+    fn scanned_keys(&self) -> u64 {
+        self.strata.iter().map(|stratum| stratum.scanned_keys).sum()
+    }
+
+    fn wait_until(&self, due_ms: u64) {
+        thread::sleep(Duration::from_millis(due_ms.saturating_sub(self.clock.mono_ms())));
     }
 
     /// Selects the database of a stratum, and returns its next names.
@@ -177,41 +207,75 @@ impl Sampler {
         bail!("invalid reply to SCAN")
     }
 
-    /// Measures keys of the selected database. Returns the bytes that the source has read for that.
-    fn read(&mut self, stratum: usize, names: Vec<Vec<u8>>) -> anyhow::Result<u64> {
+    /// Measures keys of the selected database.
+    fn read(&mut self, stratum: usize, names: Vec<Vec<u8>>) -> anyhow::Result<()> {
         let Stratum { server, db, .. } = self.strata[stratum];
         let connection = &mut self.connections[server];
         let requests: Vec<[&[u8]; 3]> =
             names.iter().map(|name| ["MEMORY".as_bytes(), b"USAGE", name]).collect();
         connection.send_commands(&requests)?;
-        let mut keys = Vec::new();
-        for name in names {
-            let mut key = SampledKey { stratum, db, name: name.into(), source_bytes: 0 };
-            match connection.reply()? {
-                OwnedFrame::Integer(bytes) => key.source_bytes = bytes.try_into().unwrap_or(0),
-                OwnedFrame::Error(text) => self.refusal = Some(text),
-                _ => {}
+        let sizes = replies(connection, names.len())?;
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        for (name, size) in names.into_iter().zip(sizes) {
+            if name.contains(&b'{') {
+                *self.tagged_keys.entry(slot_of(&name)).or_default() += 1;
             }
+            let size = match size {
+                OwnedFrame::Integer(bytes) => bytes,
+                OwnedFrame::Error(text) => bail!("the source refuses MEMORY USAGE: {text}"),
+                // The key is gone.
+                _ => continue,
+            };
+            let key =
+                SampledKey { stratum, db, name: name.into(), source_bytes: size.try_into().unwrap_or(0) };
             if key.source_bytes > VALUE_BYTES_MAX {
                 self.unread_keys += 1;
                 self.scale.add_unread(&key);
-            } else {
-                keys.push(key);
+                continue;
             }
+            if batch_bytes + key.source_bytes > BATCH_BYTES {
+                self.read_values(server, std::mem::take(&mut batch))?;
+                batch_bytes = 0;
+            }
+            batch_bytes += key.source_bytes;
+            batch.push(key);
         }
+        self.read_values(server, batch)
+    }
+
+    /// Measures keys with one pipeline, and waits for as long as their bytes may take.
+    fn read_values(&mut self, server: usize, keys: Vec<SampledKey>) -> anyhow::Result<()> {
+        let began_ms = self.clock.mono_ms();
+        let connection = &mut self.connections[server];
         let requests: Vec<[&[u8]; 2]> =
             keys.iter().flat_map(|key| VALUE_COMMANDS.map(|name| [name.as_bytes(), &key.name])).collect();
         connection.send_commands(&requests)?;
         let mut bytes = 0;
         for key in keys {
-            let replies =
-                VALUE_COMMANDS.iter().map(|_| connection.reply()).collect::<anyhow::Result<Vec<_>>>()?;
+            let replies = replies(connection, VALUE_COMMANDS.len())?;
             let fetched = FetchedValue::from_replies(&replies, self.clock.wall_ms());
             if let Some(fetched) = fetched.context("the source refuses to read a key")? {
                 bytes += key.source_bytes.max(fetched.value.len() as u64);
                 self.scale.add(key, &fetched);
             }
         }
-        Ok(bytes)
+        self.wait_until(began_ms + (bytes * 1000).div_ceil(BYTES_PER_SECOND));
+        Ok(())
     }
+}
+
+/// Reads replies. The error for an unknown command loses its arguments, because a key may be a session's token.
+fn replies(connection: &mut ServerConnection, count: usize) -> anyhow::Result<Vec<OwnedFrame>> {
+    let mut replies = Vec::new();
+    for _ in 0..count {
+        let mut reply = connection.reply()?;
+        if let OwnedFrame::Error(text) = &mut reply
+            && let Some(at) = text.find(", with args")
+        {
+            text.truncate(at);
+        }
+        replies.push(reply);
+    }
+    Ok(replies)
 }

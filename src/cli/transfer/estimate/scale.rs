@@ -45,6 +45,8 @@ pub(super) struct Tally {
     pub source_bytes: f64,
     pub bytes: f64,
     pub squared_bytes: f64,
+    /// The part of `bytes` that is only the size at the source.
+    pub unread_bytes: f64,
 }
 
 /// The result for all keys that were added.
@@ -84,7 +86,7 @@ impl Scale {
     /// Counts a key with the size that it has at the source.
     pub(super) fn add_unread(&mut self, key: &SampledKey) {
         self.measured.plain_bytes += key.source_bytes;
-        self.measured.count(key, key.source_bytes as f64);
+        self.measured.count(key, key.source_bytes as f64).unread_bytes += key.source_bytes as f64;
     }
 
     pub(super) fn add(&mut self, key: SampledKey, fetched: &FetchedValue) {
@@ -140,7 +142,7 @@ impl Scale {
 }
 
 impl Measured {
-    fn count(&mut self, key: &SampledKey, bytes: f64) {
+    fn count(&mut self, key: &SampledKey, bytes: f64) -> &mut Tally {
         let mut group = Group { stratum: key.stratum, prefix: Some(prefix_of(&key.name).to_vec()) };
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&group) {
             group.prefix = None;
@@ -150,5 +152,6 @@ impl Measured {
         tally.source_bytes += key.source_bytes as f64;
         tally.bytes += bytes;
         tally.squared_bytes += bytes * bytes;
+        tally
     }
 }

@@ -15,10 +15,14 @@ const TOTAL_ERROR_MAX: f64 = 0.05;
 const ROW_ERROR_MAX: f64 = 0.2;
 /// A sample that explains less of the source's memory has missed large keys.
 const EXPLAINED_SHARE_MIN: f64 = 0.85;
+/// Keys that were not measured are mentioned if they may take more than this part of the estimate.
+const UNMEASURED_SHARE_MAX: f64 = 0.1;
+/// A prefix with a smaller part of the estimate gets no row. It may be the name of a single user.
+const ROW_SHARE_MIN: f64 = 0.01;
 const ROWS_MAX: usize = 15;
 /// The width in characters of the bar of a prefix that takes all of the estimated memory.
 const BAR_COLUMNS: f64 = 20.0;
-const LARGER_SAMPLE: &str = "raise --seconds, or name an RDB file";
+pub(super) const LARGER_SAMPLE: &str = "raise --seconds, or name an RDB file";
 
 /// The keys that were measured, and what they stand for.
 pub(super) struct Sample {
@@ -40,6 +44,7 @@ struct Row {
     keys: f64,
     source_bytes: f64,
     bytes: f64,
+    unread_bytes: f64,
     variance: f64,
 }
 
@@ -54,6 +59,7 @@ impl Row {
             keys: weight * tally.keys as f64,
             source_bytes: weight * tally.source_bytes,
             bytes: weight * tally.bytes,
+            unread_bytes: weight * tally.unread_bytes,
             variance: weight * (weight - 1.0) * tally.squared_bytes,
         }
     }
@@ -62,6 +68,7 @@ impl Row {
         self.keys += other.keys;
         self.source_bytes += other.source_bytes;
         self.bytes += other.bytes;
+        self.unread_bytes += other.unread_bytes;
         self.variance += other.variance;
     }
 
@@ -94,7 +101,8 @@ impl Sample {
         rows.push(dictionary);
         rows.retain(|row| row.bytes > 0.0);
         let keys = counted(total.keys.round() as u64, "key");
-        let mut text = format!("Larder would need about {} for {keys}.", size(total.bytes as u64));
+        let bound = if total.unread_bytes > UNMEASURED_SHARE_MAX * total.bytes { "at most " } else { "" };
+        let mut text = format!("Larder would need {bound}about {} for {keys}.", size(total.bytes as u64));
         if total.source_bytes > 0.0 {
             let factor = total.source_bytes / total.bytes;
             text +=
@@ -111,17 +119,29 @@ impl Sample {
             .left("", |row| "█".repeat((BAR_COLUMNS * row.bytes / total.bytes).round() as usize));
         let measured = counted(self.measured.groups.values().map(|tally| tally.keys).sum(), "key");
         text += &format!(
-            "\n\n{}\nMeasured on {measured}, with compression. In a cluster, each replica takes as much again.\n",
+            "\n\n{}\nMeasured on {measured}, with compression. Under Redis's name, as in the image, that needs `compression auto`.\n\
+             In a cluster, each replica takes as much again.\n",
             table.text()
         );
+        let missed_bytes = self.source_bytes as f64 - total.source_bytes;
+        if !self.is_whole() && missed_bytes > UNMEASURED_SHARE_MAX * total.bytes {
+            text += &format!(
+                "The sample may have missed large keys with about {}. To count them, {LARGER_SAMPLE}.\n",
+                size(missed_bytes as u64)
+            );
+        }
         for note in &self.notes {
             text += &format!("{note}\n");
         }
         Ok(text)
     }
 
+    fn is_whole(&self) -> bool {
+        self.weights.iter().all(|weight| *weight <= 1.0)
+    }
+
     fn check(&self, total: &Row) -> anyhow::Result<()> {
-        let is_whole = self.weights.iter().all(|weight| *weight <= 1.0);
+        let is_whole = self.is_whole();
         if self.measured.plain_bytes < PLAIN_BYTES_MIN {
             let next = if is_whole { "try again when the cache is warm" } else { LARGER_SAMPLE };
             bail!("a fair sample needs {} of keys and values; {next}", size(PLAIN_BYTES_MIN));
@@ -154,9 +174,11 @@ impl Sample {
         }
         let mut candidates: Vec<Row> = prefixes.into_values().collect();
         candidates.sort_by(|left, right| right.bytes.total_cmp(&left.bytes));
+        let all_bytes = others.bytes + candidates.iter().map(|row| row.bytes).sum::<f64>();
         let mut rows = Vec::new();
         for row in candidates {
-            if rows.len() < ROWS_MAX && row.error() <= ROW_ERROR_MAX {
+            if rows.len() < ROWS_MAX && row.error() <= ROW_ERROR_MAX && row.bytes >= ROW_SHARE_MIN * all_bytes
+            {
                 rows.push(row);
             } else {
                 others.add(&row);
@@ -177,7 +199,13 @@ mod tests {
         let mut measured = Measured { plain_bytes: 20 << 20, ..Measured::default() };
         for (prefix, keys, each_bytes) in [("{small}:", 10_240, 1024.0), ("large:", 1, large_bytes)] {
             let bytes = keys as f64 * each_bytes;
-            let tally = Tally { keys, source_bytes: 2.0 * bytes, bytes, squared_bytes: bytes * each_bytes };
+            let tally = Tally {
+                keys,
+                source_bytes: 2.0 * bytes,
+                bytes,
+                squared_bytes: bytes * each_bytes,
+                unread_bytes: 0.0,
+            };
             measured.groups.insert(Group { stratum: 0, prefix: Some(prefix.into()) }, tally);
         }
         Sample { measured, weights: vec![10.0], source_bytes, is_by_slot: false, notes: Vec::new() }
@@ -190,6 +218,13 @@ mod tests {
         assert!(text.contains("{small}:") && !text.contains("large:"), "one key says nothing of its prefix");
         let of_cluster = Sample { is_by_slot: true, ..sample(1024.0, 0) }.summary().expect("a fair sample");
         assert!(!of_cluster.contains("{small}:"), "it has all keys of that hash tag, and not a tenth");
+        let with_gap = sample(1024.0, 220 << 20).summary().expect("a fair sample");
+        assert!(
+            with_gap.contains("missed large keys with about 20 MB") && !text.contains("missed"),
+            "{with_gap}"
+        );
+        let whole = Sample { weights: vec![1.0], ..sample(1024.0, 0) }.summary().expect("all keys");
+        assert!(!whole.contains("large:"), "a tiny prefix may be private");
         assert!(sample(5e6, 0).summary().is_err(), "it has met a large key by chance");
         assert!(sample(1024.0, 400 << 20).summary().is_err(), "it has missed the large keys");
     }
