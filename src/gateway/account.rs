@@ -44,6 +44,15 @@ impl Account {
         max_bytes.saturating_sub(self.bytes()).max(SHORT_REPLY_BYTES)
     }
 
+    /// As [`Self::room_bytes`], for a reply of this node. That is built at once, before any other client can give way.
+    pub(crate) fn local_room_bytes(&self, is_copied: bool) -> usize {
+        let room_bytes = self.room_bytes(is_copied);
+        if !is_copied || room_bytes == usize::MAX {
+            return room_bytes;
+        }
+        room_bytes.min(self.hub.reply_limit_bytes(&self.hub.config.load()) / 2).max(SHORT_REPLY_BYTES)
+    }
+
     /// Updates the client's share at once, which may evict it or others. Otherwise its connection does that when it
     /// waits. The caller holds no lock.
     pub(crate) fn report(&self) {

@@ -45,7 +45,7 @@ pub(crate) fn run_locally(
         link.script_user = user.map(|user| user.name.as_str().into());
     }
     let mut reply = Reply::new(proto);
-    reply.set_limit(notifier.room_bytes());
+    reply.set_limit(notifier.account.local_room_bytes(notifier.copies_replies.get()));
     let mut scanner = Scanner::new();
     let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
     let mut at = 0;

@@ -389,13 +389,12 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let covered = cover.finish(cx);
-    if !found.is_too_long() {
-        let visited = std::mem::replace(&mut found, KeyList::for_reply(cx.reply));
-        for key in visited.iter().filter(|key| covered.contains(shard_map.slot_of(key))) {
-            found.push(key);
-        }
+    // A list that is cut short must still exceed the limit of the reply.
+    let kept = || found.iter().filter(|key| found.is_too_long() || covered.contains(shard_map.slot_of(key)));
+    cx.reply.array(kept().count());
+    for key in kept() {
+        cx.reply.bulk(key);
     }
-    found.write(cx.reply);
     Ok(())
 }
 

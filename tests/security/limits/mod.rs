@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use self::ways::{Form, HELD, KINDS, Keys, VARIANTS, Way};
+use self::ways::{Form, HELD, KINDS, Keys, MERGED, VARIANTS, Way};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
 use crate::support::documents::noise;
@@ -241,6 +241,11 @@ fn each_kind_is_bounded_in_the_hash_slots_of_a_cluster() {
 #[test]
 fn each_kind_is_bounded_in_a_database_of_a_cluster() {
     check_cluster("0", KINDS, database_entrances);
+}
+
+#[test]
+fn the_replies_that_a_gateway_merges_are_bounded() {
+    check_cluster("0", MERGED, hash_slot_entrances);
 }
 
 #[test]

@@ -90,6 +90,28 @@ pub const VARIANTS: &[Way] = &[
     },
 ];
 
+/// Replies that a gateway copies. Each is just short enough for one client.
+pub const MERGED: &[Way] = &[
+    Way {
+        setup: &[("SET @#$500 x", 15)],
+        connections: 32,
+        forms: DIRECT,
+        ..way("long lists of keys", "KEYS *", 1)
+    },
+    Way {
+        setup: &[("SET @#$500 x", 8)],
+        connections: 64,
+        forms: DIRECT,
+        ..way("many lists of keys", "KEYS *", 1)
+    },
+    Way {
+        setup: &[("SET @v $7500", 1)],
+        connections: 32,
+        forms: DIRECT,
+        ..way("long parts", "MGET @v ~a ~b ~c ~d", 1)
+    },
+];
+
 /// Writes for a node that has just failed.
 pub const HELD: Way = Way { connections: 24, ..way("held requests", "SET @# $50", 80) };
 
