@@ -153,7 +153,7 @@ fn a_release_has_all_its_files() {
         }
         let printed = build_with(command.env_remove("CARGO_TARGET_DIR")).stdout;
         assert_eq!(printed.matches(": OK\n").count(), 4, "{printed}");
-        assert_contains(&printed, &[&format!("\nlarder {VERSION}")]);
+        assert_contains(&printed, &[&format!("build=0 larder {VERSION}")]);
     });
 }
 

@@ -43,6 +43,8 @@ const LEFT_OUT: &[&str] = &[
     "hello",
     "debug",
     "pfselftest",
+    // It reads the clock through the vDSO, which valgrind unmaps.
+    "overview",
     // The markers of the measurement.
     "time",
     "lolwut",
@@ -62,8 +64,8 @@ impl Counter {
         let dir = TempDir::new().expect("a folder");
         let options = format!(
             "--tool=callgrind --callgrind-out-file={}/out --collect-atstart=no --dump-line=no --cache-sim=no \
-             --toggle-collect=larder::command::dispatch::execute::execute \
-             --zero-before=larder::command::admin::server::time --dump-before=larder::command::admin::server::lolwut",
+             '--toggle-collect=*Connection>::execute' \
+             --zero-before=larder_command::admin::server::time --dump-before=larder_command::admin::server::lolwut",
             dir.path().display()
         );
         let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", LARDER);
