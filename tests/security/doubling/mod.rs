@@ -131,7 +131,9 @@ fn no_command_is_quadratic() {
         println!("{}", command.full_name);
         let mut has_succeeded = false;
         for case in Case::all_of(command) {
-            let [(small, is_ok), (large, _)] = [SIZE, 2 * SIZE].map(|size| counter.count(&case, size));
+            let (small, is_ok) = counter.count(&case, SIZE);
+            // A request may be drawn as a sample for the statistics, which costs more. Quadratic work would be in both counts.
+            let (large, _) = counter.count(&case, 2 * SIZE).min(counter.count(&case, 2 * SIZE));
             has_succeeded |= is_ok && case.keys != Keys::Absent;
             if !is_linear(small, large) {
                 faults.push(format!("{:?} with {:?} keys: {small} and {large}", case.request(2), case.keys));
