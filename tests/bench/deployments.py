@@ -53,13 +53,15 @@ class Deployment(contextlib.ExitStack):
         return self
 
     def start(self, *command):
-        self.callback(self.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL)).kill)
+        process = self.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+        self.callback(process.kill)
+        return process
 
     def start_haproxy(self):
         text = self.with_servers(SHIPPED_CONFIGURATION.read_text()).replace("bind :6380", f"bind 127.0.0.1:{self.port}")
         path = self.folder / "haproxy.cfg"
         path.write_text(f"{text}\nglobal\n    stats socket 127.0.0.1:{self.statistics_port}\n")
-        self.start("haproxy", "-q", "-f", path)
+        self.haproxy = self.start("haproxy", "-q", "-f", path)
 
     def states(self, backend):
         """HAProxy's state of each server of a backend, by its port: for example UP, DOWN, or NOLB for one without new clients."""
@@ -99,14 +101,29 @@ class Larder(Deployment):
             subprocess.run(map(str, command), stdout=subprocess.DEVNULL, check=True)
         wait_until("HAProxy uses all nodes", lambda: set(self.states("ready").values()) == {"UP"})
 
-    def choose_victim(self, role, has_database=True):
-        """Returns the leader or a follower. Database 1 moves to that node, or else to another one."""
+    def node_of(self, client):
+        info = client.call("INFO", "server")
+        return next(node for node in self.servers if b"process_id:%d\r" % node.process.pid in info)
+
+    def send_clients_to(self, node):
+        """HAProxy chooses by a client's address and the order of the nodes, so this changes that order."""
+        chosen = self.servers.index(self.node_of(Client(self.port)))
+        self.servers.remove(node)
+        self.servers.insert(chosen, node)
+        self.haproxy.kill()
+        self.haproxy.wait()
+        self.start_haproxy()
+        wait_until("HAProxy chooses the node", lambda: self.node_of(Client(self.port)) is node)
+
+    def choose_victim(self, role, has_database=True, has_clients=True):
+        """Returns the leader or a follower. Database 1 and this host's clients each go to that node, or else to another one."""
         control = self.servers[0].connect()
         ids = {node: node.connect().call("CLUSTER", "MYID") for node in self.servers}
         info = control.call("CLUSTER", "INFO")
         victim = next(node for node in ids if (b"cluster_leader:" + ids[node] in info) == (role == "leader"))
         control.call("CLUSTER", "MOVE-DATABASE", 1, next(ids[node] for node in ids if (node is victim) == has_database))
         wait_until("database 1 has an owner", lambda: control.call("CLUSTER", "DATABASES"))
+        self.send_clients_to(next(node for node in ids if (node is victim) == has_clients))
         self.wait_until_settled()
         return victim
 

@@ -28,8 +28,8 @@ def reserve_port():
 
 
 class Client:
-    def __init__(self, port, host="127.0.0.1"):
-        self.socket = socket.create_connection((host, port))
+    def __init__(self, port, host="127.0.0.1", source_host=None):
+        self.socket = socket.create_connection((host, port), source_address=source_host and (source_host, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader = self.socket.makefile("rb")
 

@@ -143,13 +143,13 @@ fn run_failures(options: &[&str]) {
 
 #[test]
 fn applications_survive_a_crash_and_a_freeze() {
-    for (fault, victim) in [("kill -9", "leader"), ("SIGSTOP", "follower")] {
-        run_failures(&["--fault", fault, "--victim", victim, "--database", "victim", "--no-control"]);
+    for (fault, victim, share) in [("kill -9", "leader", "database"), ("SIGSTOP", "follower", "both")] {
+        run_failures(&["--fault", fault, "--victim", victim, "--with", share, "--no-control"]);
     }
 }
 
 #[test]
-#[ignore = "nightly: it has ten failovers, each with new applications"]
+#[ignore = "nightly: it has 14 failovers, each with new applications"]
 fn applications_fare_no_worse_than_with_sentinel() {
     if has_redis() {
         for fault in ["kill -9", "SIGSTOP"] {

@@ -10,6 +10,8 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
+  # Celery loses a job if only some of a worker's connections fail.
+  sessionAffinity: ClientIP
   selector:
     {{- include "larder.selector" . | nindent 4 }}
   ports:
