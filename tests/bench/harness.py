@@ -8,6 +8,8 @@ import subprocess
 import time
 
 MB = 1 << 20
+# A full Redis 8.8 refuses a write now and then, although it may evict. The benchmarks go on without that key.
+REDIS_OOM = b"-OOM command not allowed when used memory > 'maxmemory'."
 
 
 def encode(*words):

@@ -7,7 +7,7 @@ import random
 import time
 
 from filling import Cache, Filling, Hashes, Strings
-from harness import encode
+from harness import REDIS_OOM, encode
 
 ROUNDS, ROUND_REQUESTS = 10, 4_000
 # The reads go to this share of the held keys, the newest ones.
@@ -93,6 +93,8 @@ def run(cache, requests, count, pipeline, cost):
         replies = [client.read() for _ in range(pipeline)]
         cost.latencies.append(time.perf_counter() - began)
         cost.requests += pipeline
+        if cache.is_peer and replies[-1] == REDIS_OOM:
+            continue
         if isinstance(replies[-1], bytes) and replies[-1].startswith((b"-OOM", b"-ERR")):
             raise SystemExit(f"The server refused a request: {replies[-1]}")
 

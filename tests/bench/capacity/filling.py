@@ -8,7 +8,7 @@ import pickle
 import random
 
 import real_values
-from harness import MB, Server, encode
+from harness import MB, REDIS_OOM, Server, encode
 
 # A batch ends with the value that reaches this size. Larger replies would make a small cache evict keys.
 BATCH_BYTES = 48 << 10
@@ -164,9 +164,13 @@ class Cache(Server):
         for part in parts:
             self.client.socket.sendall(part)
         replies = self.client.reader.read(len(expected))
+        if (missing := expected.count(b"\n") - replies.count(b"\n")) > 0:
+            replies += b"".join(self.client.reader.readline() for _ in range(missing))
+        if self.is_peer and REDIS_OOM in replies:
+            return
         # A hash may be evicted before its EXPIRE.
         if replies.replace(b":0\r\n", b":1\r\n") != expected:
-            raise SystemExit(f"The server refused a write: {replies[max(replies.find(b'-'), 0) :][:200]}")
+            raise SystemExit(f"{self.process.args} refused a write: {replies[max(replies.find(b'-'), 0) :][:200]}")
 
 
 class Filling:
