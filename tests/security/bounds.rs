@@ -231,7 +231,7 @@ fn a_reply_is_bounded_while_it_is_built() {
     for start in ["redis.call('set', 'c', 1)", "for at = 1, 3e6 do end"] {
         let repeat = "local function many(a) local t = {} for at = 1, 2000 do t[at] = a end return t end";
         let script = format!("{start} {repeat} return many(many(many(string.rep('x', 100000))))");
-        assert!(client.cmd(&["EVAL", &script, "0"]).to_string().contains("reply is too large"));
+        assert!(client.cmd(&["EVAL", &script, "0"]).to_string().contains("too large for maxmemory-clients"));
     }
     assert!(peak_bytes(&server) < before_bytes + 80 * MEGABYTE, "{}", peak_bytes(&server) - before_bytes);
 }

@@ -61,7 +61,7 @@ pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function, 
     };
     writer.run(value);
     if was_complete && writer.reply.undo_truncation(writer.start) {
-        writer.replace_with_error();
+        writer.replace_with_error(b"ERR the script's reply is too large for maxmemory-clients");
     }
     writer.is_error
 }
@@ -93,7 +93,7 @@ impl LuaReplyWriter<'_> {
                 self.tables += usize::from(value.is_table());
                 let is_large = !stack.is_empty() && self.reply.bytes_since(self.start) > REPLY_MAX_BYTES;
                 if is_large || self.reply.is_truncated() || self.tables > TABLES_MAX || self.is_late() {
-                    return self.replace_with_error();
+                    return self.replace_with_error(b"ERR the script's reply is too large");
                 }
                 if depth >= DEPTH_MAX {
                     self.error(b"ERR reached lua stack limit");
@@ -129,9 +129,9 @@ impl LuaReplyWriter<'_> {
     }
 
     /// Replaces the reply with an error.
-    fn replace_with_error(&mut self) {
+    fn replace_with_error(&mut self, text: &[u8]) {
         self.reply.truncate_to(self.start);
-        self.error(b"ERR the script's reply is too large");
+        self.error(text);
     }
 
     /// Writes a value, or starts writing a table.
