@@ -132,8 +132,12 @@ fn no_command_is_quadratic() {
         let mut has_succeeded = false;
         for case in Case::all_of(command) {
             let (small, is_ok) = counter.count(&case, SIZE);
-            // A request may be drawn as a sample for the statistics, which costs more. Quadratic work would be in both counts.
-            let (large, _) = counter.count(&case, 2 * SIZE).min(counter.count(&case, 2 * SIZE));
+            let (mut large, _) = counter.count(&case, 2 * SIZE);
+            // The statistics sample the keys of some requests, which costs more. Quadratic work would be in both counts.
+            // Other commands count only once, because their second run may find its work done.
+            if command.spec.has_keys() {
+                large = large.min(counter.count(&case, 2 * SIZE).0);
+            }
             has_succeeded |= is_ok && case.keys != Keys::Absent;
             if !is_linear(small, large) {
                 faults.push(format!("{:?} with {:?} keys: {small} and {large}", case.request(2), case.keys));
