@@ -1,7 +1,6 @@
 """Server processes and a minimal client, for the benchmarks in Python."""
 import contextlib
 import ctypes
-import os
 import pathlib
 import socket
 import subprocess

@@ -26,7 +26,7 @@ const KEYS_PER_SECOND: u64 = 5_000;
 const BYTES_PER_SECOND: u64 = 10 << 20;
 /// Keys of one pipeline.
 const BATCH_KEYS: u64 = 50;
-/// The values of one pipeline, unless it has only one. A full source evicts keys for its replies.
+/// The most bytes that one pipeline asks for, unless a single value is larger. A full Redis evicts keys to buffer replies.
 const BATCH_BYTES: u64 = 64 << 10;
 /// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than this part of it.
 const TAG_SHARE_MAX: f64 = 0.05;
@@ -60,7 +60,7 @@ struct Sampler {
     scale: Scale,
     clock: Clock,
     unread_keys: u64,
-    /// The scanned keys that may have a hash tag, by their slot.
+    /// For each slot, the number of scanned keys that contain a `{`.
     tagged_keys: BTreeMap<Slot, u64>,
 }
 
@@ -114,10 +114,10 @@ pub(super) fn sample(
     if is_partial && topology.is_cluster {
         let keys_max = TAG_SHARE_MAX * sampler.scanned_keys() as f64;
         if sampler.tagged_keys.values().any(|keys| *keys as f64 > keys_max) {
-            bail!("one hash tag has too much of the sample; {LARGER_SAMPLE}");
+            bail!("too many of the sampled keys share one hash tag; {LARGER_SAMPLE}");
         }
         notes.push(
-            "The sample has whole slots. If a hash tag has many keys, use the RDB file of each node."
+            "Only some slots were sampled. If many keys share a hash tag, use the RDB file of each node."
                 .to_owned(),
         );
     }
@@ -214,7 +214,7 @@ impl Sampler {
         let requests: Vec<[&[u8]; 3]> =
             names.iter().map(|name| ["MEMORY".as_bytes(), b"USAGE", name]).collect();
         connection.send_commands(&requests)?;
-        let sizes = replies(connection, names.len())?;
+        let sizes = read_replies(connection, names.len())?;
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         for (name, size) in names.into_iter().zip(sizes) {
@@ -253,7 +253,7 @@ impl Sampler {
         connection.send_commands(&requests)?;
         let mut bytes = 0;
         for key in keys {
-            let replies = replies(connection, VALUE_COMMANDS.len())?;
+            let replies = read_replies(connection, VALUE_COMMANDS.len())?;
             let fetched = FetchedValue::from_replies(&replies, self.clock.wall_ms());
             if let Some(fetched) = fetched.context("the source refuses to read a key")? {
                 bytes += key.source_bytes.max(fetched.value.len() as u64);
@@ -266,7 +266,7 @@ impl Sampler {
 }
 
 /// Reads replies. The error for an unknown command loses its arguments, because a key may be a session's token.
-fn replies(connection: &mut ServerConnection, count: usize) -> anyhow::Result<Vec<OwnedFrame>> {
+fn read_replies(connection: &mut ServerConnection, count: usize) -> anyhow::Result<Vec<OwnedFrame>> {
     let mut replies = Vec::new();
     for _ in 0..count {
         let mut reply = connection.reply()?;

@@ -17,7 +17,7 @@ const ROW_ERROR_MAX: f64 = 0.2;
 const EXPLAINED_SHARE_MIN: f64 = 0.85;
 /// Keys that were not measured are mentioned if they may take more than this part of the estimate.
 const UNMEASURED_SHARE_MAX: f64 = 0.1;
-/// A prefix with a smaller part of the estimate gets no row. It may be the name of a single user.
+/// The least share of the memory for which a prefix is listed. A rare prefix may be private, such as an email address.
 const ROW_SHARE_MIN: f64 = 0.01;
 const ROWS_MAX: usize = 15;
 /// The width in characters of the bar of a prefix that takes all of the estimated memory.
@@ -119,7 +119,7 @@ impl Sample {
             .left("", |row| "█".repeat((BAR_COLUMNS * row.bytes / total.bytes).round() as usize));
         let measured = counted(self.measured.groups.values().map(|tally| tally.keys).sum(), "key");
         text += &format!(
-            "\n\n{}\nMeasured on {measured}, with compression. Under Redis's name, as in the image, that needs `compression auto`.\n\
+            "\n\n{}\nMeasured on {measured}, with compression. In the image, or started as redis-server, Larder needs `compression auto`.\n\
              In a cluster, each replica takes as much again.\n",
             table.text()
         );
