@@ -12,7 +12,12 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 240
+    # One after the other, the parts would come close to the six hours that a job may take.
+    strategy:
+      fail-fast: false
+      matrix:
+        parts: [tests, simulation, soak, instructions macos, fuzzing]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -21,4 +26,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
       # Tests with network namespaces and containers need root.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run nightly
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run nightly ${{ matrix.parts }}
