@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendResult,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
@@ -239,6 +239,14 @@ impl PeerClient {
             Err(error) => Err(unreachable_error(&format!("invalid reply: {error}"))),
         }
     }
+
+    /// The vote that makes this leader step down, when the voter has answered with a higher one.
+    ///
+    /// A higher vote for this node belongs to a duplicate of it (R17). openraft would adopt that vote, and lead the duplicate's
+    /// term without an election and without its log. So only the term is passed on.
+    fn deposing_vote(&self, higher: Vote) -> Vote {
+        if higher.leader_id.node_id == self.from { Vote::new(higher.leader_id.term, self.to) } else { higher }
+    }
 }
 
 /// Reports every failure except a timeout as unreachable: openraft then waits before the next attempt.
@@ -259,6 +267,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, NetworkError> {
         match self.call(RPCTypes::AppendEntries, RaftRequest::Append(rpc), &option).await? {
+            RaftReply::Append(Err(StreamAppendError::HigherVote(higher))) => {
+                Ok(Err(StreamAppendError::HigherVote(self.deposing_vote(higher)).into()))
+            }
             RaftReply::Append(reply) => Ok(reply.map_err(AppendError::from)),
             _ => Err(unexpected_reply()),
         }
@@ -301,6 +312,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let request = RaftRequest::Snapshot { vote, meta: snapshot.meta, table: snapshot.snapshot };
         match self.call(RPCTypes::InstallSnapshot, request, &option).await? {
+            RaftReply::Snapshot(reply) if reply.vote > vote => {
+                Ok(SnapshotResponse::new(self.deposing_vote(reply.vote)))
+            }
             RaftReply::Snapshot(reply) => Ok(reply),
             _ => Err(unexpected_reply().into()),
         }

@@ -143,6 +143,29 @@ fn a_minority_commits_and_confirms_nothing() {
 }
 
 #[test]
+fn a_leader_does_not_inherit_a_term_that_its_duplicate_has_won() {
+    run(async {
+        let net = Net::bootstrapped(1, 3, 3).await;
+        let original = net.leader().await;
+        net.mute(original.id());
+        let duplicate = net.open(RaftStorage::in_memory(original.id())).await;
+        let interim = net.leader().await;
+        net.propose(&stand(2, MembershipState::Draining)).await.expect("a valid change");
+        converge(&net.nodes(), &interim).await;
+        interim.resign(&[duplicate.id()]).await.expect("the duplicate is up to date");
+        net.leader_among(&[duplicate.id()]).await.confirm().await.expect("it has a quorum");
+
+        net.heal();
+        for _ in 0..20 {
+            tokio::time::sleep(TIMEOUT / 10).await;
+            assert!(!original.status().borrow().is_leader, "it has won no election");
+            assert!(original.confirm().await.is_err(), "two leaders could grant leases");
+        }
+        duplicate.confirm().await.expect("it still leads");
+    });
+}
+
+#[test]
 fn a_returning_voter_causes_no_election() {
     run(async {
         let net = Net::bootstrapped(5, 3, 3).await;

@@ -38,6 +38,10 @@ struct Faults {
     nodes: BTreeMap<NodeId, Consensus>,
     /// Pairs (from, to) whose messages are dropped.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// The node of each process that has started.
+    processes: Vec<NodeId>,
+    /// The index of a process that cannot send.
+    muted: Option<usize>,
     loss_percent: u64,
     delay_ms: u64,
 }
@@ -55,13 +59,18 @@ pub struct Net {
 struct Line {
     net: Net,
     from: NodeId,
+    process: usize,
 }
 
 impl RaftTransport for Line {
     fn call(&self, to: NodeId, body: Vec<u8>, timeout: Duration) -> TransportFuture {
         let net = self.net.clone();
         let from = self.from;
+        let is_muted = net.faults.lock().muted == Some(self.process);
         Box::pin(async move {
+            if is_muted {
+                return Err("muted".into());
+            }
             net.pass(from, to, timeout).await?;
             let target = net.faults.lock().nodes.get(&to).cloned().ok_or("unreachable")?;
             let handled = tokio::spawn(async move { target.handle(&body).await });
@@ -78,6 +87,8 @@ impl Net {
             rng: Rng::seeded(seed),
             nodes: BTreeMap::new(),
             cut: BTreeSet::new(),
+            processes: Vec::new(),
+            muted: None,
             loss_percent: 0,
             delay_ms: 2,
         };
@@ -110,7 +121,9 @@ impl Net {
     pub async fn open(&self, storage: RaftStorage) -> Consensus {
         let (from, _) = storage.identity();
         let seed = self.faults.lock().rng.next_u64();
-        let line = Arc::new(Line { net: self.clone(), from });
+        let process = self.faults.lock().processes.len();
+        self.faults.lock().processes.push(from);
+        let line = Arc::new(Line { net: self.clone(), from, process });
         let agreement = Consensus::open(storage, line, self.timing, self.clock.clone(), Rng::seeded(seed))
             .await
             .expect("it opens");
@@ -152,7 +165,14 @@ impl Net {
         }
     }
 
+    /// Fails the requests of a node's current process, but not those of a later one.
+    pub fn mute(&self, node: NodeId) {
+        let mut faults = self.faults.lock();
+        faults.muted = faults.processes.iter().rposition(|id| *id == node);
+    }
+
     pub fn heal(&self) {
+        self.faults.lock().muted = None;
         self.faults.lock().cut.clear();
         self.set_faults(0, 2);
     }
