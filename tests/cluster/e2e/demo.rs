@@ -130,9 +130,19 @@ fn the_demo_has_traffic_and_shows_a_crash_and_the_healing() {
         "node-3 starts",
         "joined",
         "has healed",
-        "times its memory",
     ] {
         demo.wait_for(part);
+    }
+    // The shop needs processor time to fill the nodes, so only a lack of progress fails.
+    let has_gained = || demo.printed().contains("times its memory");
+    let plain_megabytes = || {
+        let seen = demo.overview();
+        (seen.total.used_bytes + seen.compression.saved_bytes) >> 20
+    };
+    let mut reached = 0;
+    while !has_gained() {
+        wait_until("the shop fills the nodes", || has_gained() || plain_megabytes() > reached);
+        reached += 1;
     }
     assert!(demo.overview().nodes.iter().all(|node| node.slots > 5000));
     wait_until("hits and misses of three prefixes", || {
