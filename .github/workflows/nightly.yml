@@ -12,12 +12,12 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
-    # One after the other, the parts would come close to the six hours that a job may take.
+    timeout-minutes: 360
+    # One after the other, the parts would take longer than a job may.
     strategy:
       fail-fast: false
       matrix:
-        parts: [tests, simulation, soak, instructions macos, fuzzing]
+        parts: [tests, repetitions, simulation, soak, instructions macos, fuzzing]
     steps:
       - uses: actions/checkout@v4
         with:
