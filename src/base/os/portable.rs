@@ -20,7 +20,8 @@ static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(System::new
 
 /// A system without the extensions of Linux.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Portable;
+#[cfg_attr(target_os = "linux", expect(unreachable_pub, reason = "on Linux, only the tests use it"))]
+pub struct Portable;
 
 impl OperatingSystem for Portable {
     /// On macOS this clock counts sleep, unlike the one behind Rust's `Instant`.
