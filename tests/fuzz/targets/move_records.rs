@@ -17,8 +17,10 @@ const LIMIT_BYTES: u64 = 16 << 20;
 static KEYSPACE: OnceLock<Keyspace> = OnceLock::new();
 
 pub fn run(input: &[u8]) {
-    let keyspace = KEYSPACE
-        .get_or_init(|| Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS));
+    let keyspace = KEYSPACE.get_or_init(|| {
+        // Only cluster nodes get this input, which may name the slot of a database.
+        Keyspace::new(ShardMap::seeded(0, 1).with_databases(), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS)
+    });
     let slots = [slot_of(b""), slot_of(b"a")];
     let mut arrival = IncomingSlots::begin(keyspace, &slots);
     let mut rest = input;
