@@ -115,8 +115,7 @@ pub fn a_crash_among_30_nodes_makes_few_tables(seed: u64) {
     println!(
         "a crash among {count} nodes: {versions} tables, {megabytes:.1} MB; served after {failover_ms} ms, replicated after {replicated_ms} ms"
     );
-    // Each survivor makes several proposals. How many of them share a batch depends on the seed, because hand-overs do not wait.
-    assert!(count > 30 || versions < 30 && megabytes <= 10.0);
+    assert!(count > 30 || versions <= 20 && megabytes <= 10.0);
 }
 
 pub fn the_supported_size_survives_its_leader_a_zone_and_a_rollout(seed: u64) {
