@@ -242,8 +242,8 @@ impl PeerClient {
 
     /// The vote that makes this leader step down, when the voter has answered with a higher one.
     ///
-    /// A higher vote for this node belongs to a duplicate of it (R17). openraft would adopt that vote, and lead the duplicate's
-    /// term without an election and without its log. So only the term is passed on.
+    /// If that vote names this node, it is for another process with a copy of this node's directory (rule R17). openraft would
+    /// adopt it, and lead that term without an election. So it is replaced by an uncommitted vote for the voter, in the same term.
     fn deposing_vote(&self, higher: Vote) -> Vote {
         if higher.leader_id.node_id == self.from { Vote::new(higher.leader_id.term, self.to) } else { higher }
     }

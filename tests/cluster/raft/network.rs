@@ -38,9 +38,9 @@ struct Faults {
     nodes: BTreeMap<NodeId, Consensus>,
     /// Pairs (from, to) whose messages are dropped.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// The node of each process that has started.
+    /// The node id of each process, in the order of their starts. A node may have several processes.
     processes: Vec<NodeId>,
-    /// The index of a process that cannot send.
+    /// The process whose requests all fail, as an index into `processes`.
     muted: Option<usize>,
     loss_percent: u64,
     delay_ms: u64,

@@ -18,7 +18,7 @@ static KEYSPACE: OnceLock<Keyspace> = OnceLock::new();
 
 pub fn run(input: &[u8]) {
     let keyspace = KEYSPACE.get_or_init(|| {
-        // Only cluster nodes get this input, which may name the slot of a database.
+        // A cluster node has an extra slot and shard for each of the databases 1 to 15, and the input may name them.
         Keyspace::new(ShardMap::seeded(0, 1).with_databases(), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS)
     });
     let slots = [slot_of(b""), slot_of(b"a")];
