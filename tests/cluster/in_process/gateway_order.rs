@@ -385,6 +385,10 @@ fn a_write_is_not_sent_into_a_silent_link() {
     let [mut first, mut second] = [stage.connect(), stage.connect()];
     send(&mut first, &stage.key, &["INCR #"]);
     assert!(log.has(&format!("INCR {}", stage.key), LIMIT));
+    // The fake node has answered the messages that precede the write, and the silence begins when the gateway reads those
+    // answers. Its one worker notices them at the latest with the first PING, and has read them before it gets the second.
+    second.check("PING", "PONG");
+    second.check("PING", "PONG");
     thread::sleep(Duration::from_millis(GATEWAY_SILENCE_MS));
     send(&mut second, &stage.key, &["INCR #"]);
     let forwarded = || stage.node.hub.stats.threads().map(|stats| stats.gateway_remote.get()).sum::<u64>();
