@@ -14,10 +14,10 @@ use larder_base::lock::Mutex;
 use larder_cluster::slot_table::{Batch, ChangeResult, TableChange};
 use larder_raft::{Consensus, ProposeError};
 
-/// The least pause after a batch, for each proposal beyond its first. Hand-overs wait only for that.
-const PAUSE_PER_PROPOSAL: Duration = Duration::from_millis(1);
+/// The least pause after a batch, for each member. Hand-overs wait only for that.
+const HAND_OVER_PAUSE_PER_MEMBER: Duration = Duration::from_millis(1);
 /// The further pause for each member before the removal of a replica, and then that before any other proposal.
-const REMOVAL_PAUSE_PER_MEMBER: Duration = Duration::from_millis(3);
+const REMOVAL_PAUSE_PER_MEMBER: Duration = Duration::from_millis(2);
 const JOIN_PAUSE_PER_MEMBER: Duration = Duration::from_millis(15);
 
 type Outcome = Result<ChangeResult, ProposeError>;
@@ -69,13 +69,12 @@ impl Batches {
             let outcome = consensus.propose(TableChange::Batch(batch)).await;
             // Longer pauses would come close to the time limit of the proposers.
             let members = consensus.table().borrow().members.len().min(CLUSTER_NODES_SUPPORTED) as u32;
-            let others = (proposers.len() as u32 - 1).min(members);
             for proposer in proposers {
                 // It may have given up.
                 let _ = proposer.send(outcome);
             }
             if outcome.is_ok() {
-                sleep(PAUSE_PER_PROPOSAL * others).await;
+                sleep(HAND_OVER_PAUSE_PER_MEMBER * members).await;
                 let _ =
                     timeout(REMOVAL_PAUSE_PER_MEMBER * members, self.wait_for(Batch::has_hand_over)).await;
                 let is_awaited = |batch: &Batch| batch.has_hand_over() || batch.has_removal();
