@@ -23,7 +23,10 @@ const CLOCKS: [(i64, f64); 4] = [(3600, 1.0), (0, 1.05), (0, 0.95), (-3600, 1.0)
 const RATE_ERROR: f64 = 0.05;
 /// Largest error of a TTL in addition to the clock's: a documented bound.
 const TTL_ERROR_MS: f64 = 100.0;
-const TTL_MS: u64 = 8_000;
+/// The test waits until these keys expire. On a slow machine, they do so before they migrate.
+const SHORT_TTL_MS: u64 = 8_000;
+/// These keys outlive the migration on any machine.
+const LONG_TTL_MS: u64 = 1_800_000;
 const KEYS: usize = 300;
 
 /// Increments all counters. Each must grow by one, or restart at 1 if its node failed.
@@ -35,20 +38,38 @@ fn count(client: &mut ClusterClient, counters: &mut [i64], may_restart: bool) {
     }
 }
 
-/// Reads the TTL of every key. Returns the largest error in ms.
-fn error_ms(client: &mut ClusterClient, set_at: &[Instant]) -> f64 {
-    let errors = set_at.iter().enumerate().map(|(number, set_at)| {
-        let left = client.cmd(&["PTTL", &format!("timed:{number}")]).integer() as f64;
-        let passed_ms = set_at.elapsed().as_secs_f64() * 1000.0;
-        assert!(left > 0.0, "timed:{number} is gone after {passed_ms} ms of {TTL_MS}");
-        let error = (left - (TTL_MS as f64 - passed_ms)).abs();
-        assert!(
-            error <= TTL_ERROR_MS + passed_ms * RATE_ERROR,
-            "timed:{number} is wrong by {error} ms after {passed_ms}"
-        );
-        error
-    });
-    errors.fold(0.0, f64::max)
+/// A key whose TTL began at some time between the request and its reply.
+struct TimedKey {
+    name: String,
+    ttl_ms: f64,
+    sent: Instant,
+    answered: Instant,
+}
+
+fn set_keys(client: &mut ClusterClient, ttl_ms: u64) -> Vec<TimedKey> {
+    let mut keys = Vec::new();
+    for number in 0..KEYS {
+        let name = format!("timed:{ttl_ms}:{number}");
+        let sent = Instant::now();
+        assert_eq!(client.cmd(&["SET", &name, "value", "PX", &ttl_ms.to_string()]).to_string(), "OK");
+        keys.push(TimedKey { name, ttl_ms: ttl_ms as f64, sent, answered: Instant::now() });
+    }
+    keys
+}
+
+/// Each TTL must lie between those of the fastest and the slowest clock. A key may be gone only if the fastest allows that.
+fn check_ttls(client: &mut ClusterClient, keys: &[TimedKey]) {
+    let ms_since = |instant: &Instant| instant.elapsed().as_secs_f64() * 1000.0;
+    for TimedKey { name, ttl_ms, sent, answered } in keys {
+        let most_ms = ttl_ms - ms_since(answered) * (1.0 - RATE_ERROR) + TTL_ERROR_MS;
+        let left_ms = client.cmd(&["PTTL", name]).integer();
+        let least_ms = ttl_ms - ms_since(sent) * (1.0 + RATE_ERROR) - TTL_ERROR_MS;
+        let is_right = match left_ms {
+            -2 => least_ms <= 0.0,
+            _ => (least_ms.max(0.0)..=most_ms).contains(&(left_ms as f64)),
+        };
+        assert!(is_right, "PTTL {name} is {left_ms}, and not from {least_ms:.0} to {most_ms:.0}");
+    }
 }
 
 #[test]
@@ -76,33 +97,21 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
     let mut counters = vec![0; KEYS];
     count(&mut client, &mut counters, false);
 
-    let set_at: Vec<Instant> = (0..KEYS)
-        .map(|number| {
-            client.cmd(&["SET", &format!("timed:{number}"), "value", "PX", &TTL_MS.to_string()]);
-            Instant::now()
-        })
-        .collect();
-    println!("times to live are wrong by {:.0} ms at most", error_ms(&mut client, &set_at));
+    let long_lived = set_keys(&mut client, LONG_TTL_MS);
+    let short_lived = set_keys(&mut client, SHORT_TTL_MS);
+    check_ttls(&mut client, &short_lived);
     let newcomer = cluster.join();
-    cluster.wait("the new node has its share", || {
+    let took = cluster.wait("the new node has its share", || {
         count(&mut client, &mut counters, false);
         cluster.info(newcomer, "cluster_state") == "ok" && cluster.nodes_agree()
     });
-    println!(
-        "{:.1?} after they were set, a quarter of them moved, by {:.0} ms",
-        set_at[0].elapsed(),
-        error_ms(&mut client, &set_at)
-    );
-    thread::sleep(
-        Duration::from_millis(TTL_MS).mul_f64(1.0 + RATE_ERROR).saturating_sub(set_at[0].elapsed()),
-    );
-    thread::sleep(Duration::from_millis(TTL_ERROR_MS as u64) + set_at[KEYS - 1].duration_since(set_at[0]));
-    for number in 0..KEYS {
-        assert_eq!(
-            client.cmd(&["EXISTS", &format!("timed:{number}")]).integer(),
-            0,
-            "timed:{number} is still there"
-        );
+    println!("a quarter of the keys migrated in {took:.1?}");
+    check_ttls(&mut client, &short_lived);
+    check_ttls(&mut client, &long_lived);
+    for TimedKey { name, ttl_ms, answered, .. } in &short_lived {
+        let longest_life = Duration::from_secs_f64((ttl_ms * (1.0 + RATE_ERROR) + TTL_ERROR_MS) / 1000.0);
+        thread::sleep(longest_life.saturating_sub(answered.elapsed()));
+        assert_eq!(client.cmd(&["EXISTS", name]).integer(), 0, "{name} is still there");
     }
 
     for (node, clock) in CLOCKS.iter().enumerate() {
