@@ -127,6 +127,11 @@ fn fake_node(log: &Arc<Log>, policy: impl Fn(&Log, &str) -> Answer + Send + Sync
     port
 }
 
+fn args_of(request: &Frame) -> OwnedArgs {
+    let raw = request.items().iter().map(|word| if let Frame::Bulk(bytes) = word { &bytes[..] } else { &[] });
+    OwnedArgs::from_slices(&raw.collect::<Vec<&[u8]>>())
+}
+
 /// Serves one connection until either side closes it.
 fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()> {
     stream.set_nodelay(true).ok()?;
@@ -139,9 +144,7 @@ fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()>
             // The result of the command follows.
             write!(output, "*2\r\n${}\r\n{slots}\r\n", String::len(&slots)).ok()?;
         }
-        let raw =
-            request.items().iter().map(|word| if let Frame::Bulk(bytes) = word { &bytes[..] } else { &[] });
-        let args = OwnedArgs::from_slices(&raw.collect::<Vec<&[u8]>>());
+        let args = args_of(&request);
         if let Some(message) = LinkMessage::decode(args.as_args()) {
             if let LinkMessage::Cover(slots) = message {
                 slots_to_cover = slots.map(str::to_owned);
@@ -372,23 +375,38 @@ fn a_write_that_breaks_its_link_is_repeated_only_once() {
     assert_eq!(log.lines().len(), 2, "{:#?}", log.lines());
 }
 
+/// Starts a node that accepts one link, and then only notes its requests. Returns its port.
+///
+/// A [`fake_node`] answers the messages before a request, so its silence begins whenever the gateway has read those answers.
+fn silent_node(log: &Arc<Log>) -> u16 {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    let log = Arc::clone(log);
+    thread::spawn(move || {
+        let mut link = BufReader::new(listener.accept().expect("a link").0);
+        while let Ok(request) = Frame::read(&mut link, &mut Vec::new()) {
+            match LinkMessage::decode(args_of(&request).as_args()) {
+                Some(LinkMessage::Open { .. }) => link.get_mut().write_all(b"+OK\r\n").expect("an open link"),
+                Some(_) => {}
+                None => {
+                    let words: Vec<String> = request.items().iter().map(Frame::text).collect();
+                    log.note(words.join(" "));
+                }
+            }
+        }
+    });
+    port
+}
+
 #[test]
 fn a_write_is_not_sent_into_a_silent_link() {
     let log = Arc::new(Log::default());
-    let silent = fake_node(&log, |log, request| {
-        log.note(request);
-        log.has("the test is over", LIMIT);
-        Answer::Hangup
-    });
+    let silent = silent_node(&log);
     let next = fake_node(&log, |_, _| reply_text(":1"));
     let stage = TestGateway::new([silent, next]);
     let [mut first, mut second] = [stage.connect(), stage.connect()];
     send(&mut first, &stage.key, &["INCR #"]);
     assert!(log.has(&format!("INCR {}", stage.key), LIMIT));
-    // The fake node has answered the messages that precede the write, and the silence begins when the gateway reads those
-    // answers. Its one worker notices them at the latest with the first PING, and has read them before it gets the second.
-    second.check("PING", "PONG");
-    second.check("PING", "PONG");
     thread::sleep(Duration::from_millis(GATEWAY_SILENCE_MS));
     send(&mut second, &stage.key, &["INCR #"]);
     let forwarded = || stage.node.hub.stats.threads().map(|stats| stats.gateway_remote.get()).sum::<u64>();
@@ -399,7 +417,7 @@ fn a_write_is_not_sent_into_a_silent_link() {
     stage.node.follow(&Arc::new(table));
     assert_eq!(first.reply_or_close(), None);
     second.expect("1");
-    log.note("the test is over");
+    assert_eq!(log.times(&format!("INCR {}", stage.key)), 1);
 }
 
 #[test]
