@@ -30,10 +30,15 @@ const LONG_TTL_MS: u64 = 1_800_000;
 const KEYS: usize = 300;
 
 /// Increments all counters. Each must grow by one, or restart at 1 if its node failed.
-fn count(client: &mut ClusterClient, counters: &mut [i64], may_restart: bool) {
+fn count(cluster: &Cluster, client: &mut ClusterClient, counters: &mut [i64], may_restart: bool) {
     for (number, before) in counters.iter_mut().enumerate() {
         let now = client.cmd(&["INCR", &format!("counter:{number}")]).integer();
-        assert!(now == *before + 1 || may_restart && now == 1, "counter:{number} is {now} after {before}");
+        assert!(
+            now == *before + 1 || may_restart && now == 1,
+            "counter:{number} is {now} after {before}; retries: {:#?}\n{}",
+            client.failures,
+            cluster.output()
+        );
         *before = now;
     }
 }
@@ -95,14 +100,14 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
     assert!((3_590..3_610).contains(&(times[0] - times[1])), "the clocks show {times:?}");
     let mut client = cluster.client();
     let mut counters = vec![0; KEYS];
-    count(&mut client, &mut counters, false);
+    count(&cluster, &mut client, &mut counters, false);
 
     let long_lived = set_keys(&mut client, LONG_TTL_MS);
     let short_lived = set_keys(&mut client, SHORT_TTL_MS);
     check_ttls(&mut client, &short_lived);
     let newcomer = cluster.join();
     let took = cluster.wait("the new node has its share", || {
-        count(&mut client, &mut counters, false);
+        count(&cluster, &mut client, &mut counters, false);
         cluster.info(newcomer, "cluster_state") == "ok" && cluster.nodes_agree()
     });
     println!("a quarter of the keys migrated in {took:.1?}");
@@ -121,11 +126,11 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
         let took = cluster.wait("other nodes serve its slots", || cluster.has_failed_over(other, &stopped));
         let others = (0..cluster.len()).filter(|other| *other != node).map(|other| cluster.address(other));
         let mut client = ClusterClient::new(others.collect());
-        count(&mut client, &mut counters, true);
+        count(&cluster, &mut client, &mut counters, true);
         cluster.signal(node, "CONT");
-        count(&mut cluster.client(), &mut counters, false);
+        count(&cluster, &mut cluster.client(), &mut counters, false);
         cluster.wait_ok();
-        count(&mut cluster.client(), &mut counters, false);
+        count(&cluster, &mut cluster.client(), &mut counters, false);
         println!("the node with the clock {:?} stopped: others had its slots after {took:.1?}", clock);
     }
 }
