@@ -133,13 +133,19 @@ impl Seen {
                 member.process() == node.process() && !(self.are_nodes_full && member.is_restarting())
             })
         };
+        let describe = |node: &Node| {
+            let view = node.hub().cluster.router.view();
+            let range = view.table.ranges.iter().find(|range| slot.number() <= range.end);
+            let keys = node.hub().keyspace.slot_len(slot);
+            format!("{} ({keys} keys in {range:?} of version {})", node.id().short(), view.table.version)
+        };
         for replica in hosts.iter().filter_map(Host::node).filter(is_in_sync) {
             assert!(
                 checksum(&replica) == checksum(&primary)
                     || self.are_nodes_full && replica.hub().keyspace.slot_len(slot) == 0,
                 "S2: {key} of {} differs on {} at version {}",
-                primary.id().short(),
-                replica.id().short(),
+                describe(&primary),
+                describe(&replica),
                 self.newest.version
             );
         }
