@@ -14,10 +14,11 @@ use larder_base::lock::Mutex;
 use larder_cluster::slot_table::{Batch, ChangeResult, TableChange};
 use larder_raft::{Consensus, ProposeError};
 
-/// The least pause after a batch, for each member. Hand-overs wait only for that.
+/// After a batch, the leader waits this long times the number of members before it commits another hand-over.
 const HAND_OVER_PAUSE_PER_MEMBER: Duration = Duration::from_millis(1);
-/// The further pause for each member before the removal of a replica, and then that before any other proposal.
+/// The removal of a replica waits this much longer than a hand-over, unless it can join the batch of one.
 const REMOVAL_PAUSE_PER_MEMBER: Duration = Duration::from_millis(2);
+/// A replica that joins an in-sync set is the least urgent, and waits this much longer than a removal.
 const JOIN_PAUSE_PER_MEMBER: Duration = Duration::from_millis(15);
 
 type Outcome = Result<ChangeResult, ProposeError>;

@@ -23,9 +23,9 @@ const CLOCKS: [(i64, f64); 4] = [(3600, 1.0), (0, 1.05), (0, 0.95), (-3600, 1.0)
 const RATE_ERROR: f64 = 0.05;
 /// Largest error of a TTL in addition to the clock's: a documented bound.
 const TTL_ERROR_MS: f64 = 100.0;
-/// The test waits until these keys expire. On a slow machine, they do so before they migrate.
+/// TTL of the keys whose expiry the test awaits. On a slow machine, they expire before their slots migrate.
 const SHORT_TTL_MS: u64 = 8_000;
-/// These keys outlive the migration on any machine.
+/// TTL of the keys that must still exist after their slots have migrated.
 const LONG_TTL_MS: u64 = 1_800_000;
 const KEYS: usize = 300;
 

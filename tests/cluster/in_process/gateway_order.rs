@@ -375,7 +375,7 @@ fn a_write_that_breaks_its_link_is_repeated_only_once() {
     assert_eq!(log.lines().len(), 2, "{:#?}", log.lines());
 }
 
-/// Starts a node that accepts one link, and then only notes its requests. Returns its port.
+/// Starts a fake node that completes the handshake of one link, and then logs commands without a reply. Returns its port.
 ///
 /// A [`fake_node`] answers the messages before a request, so its silence begins whenever the gateway has read those answers.
 fn silent_node(log: &Arc<Log>) -> u16 {
@@ -387,6 +387,7 @@ fn silent_node(log: &Arc<Log>) -> u16 {
         while let Ok(request) = Frame::read(&mut link, &mut Vec::new()) {
             match LinkMessage::decode(args_of(&request).as_args()) {
                 Some(LinkMessage::Open { .. }) => link.get_mut().write_all(b"+OK\r\n").expect("an open link"),
+                // A reply to any other message of the link would end the silence.
                 Some(_) => {}
                 None => {
                     let words: Vec<String> = request.items().iter().map(Frame::text).collect();
