@@ -6,7 +6,8 @@
 //! A request goes to the leader, or through another voter if the leader is unreachable (R11). After a request
 //! without a response, all paths are used at once for a while: both connections to the leader, and a relay. A
 //! lost packet delays everything behind it on its connection, sometimes for longer than a lease, but rarely
-//! on all connections. With a fifth of all packets lost, one path at a time is not enough.
+//! on all connections. With a fifth of all packets lost, one path at a time is not enough. The connection for bulk
+//! data is used only until the lease expires.
 //!
 //! Slow responses are still useful: requests overlap, and a late lease counts from its own request.
 
@@ -55,7 +56,15 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
         let began_ns = node.clock().boot_ns();
         // Finished attempts have had their effect.
         while attempts.try_join_next().is_some() {}
-        let paths = if redundant_rounds > 0 { &RenewalPath::ALL[..] } else { &[RenewalPath::Direct] };
+        let paths: &[RenewalPath] = if redundant_rounds == 0 {
+            &[RenewalPath::Direct]
+        } else if node.hub().cluster.router.is_leased(began_ns) {
+            &RenewalPath::ALL
+        } else {
+            // This node may be able to send but not to receive, and then each request that arrives delays its failover. An
+            // idle connection begins to time out only when it is used, so each guess at the leader would add seconds.
+            &[RenewalPath::Direct, RenewalPath::Relayed]
+        };
         redundant_rounds = redundant_rounds.saturating_sub(1);
         for path in paths.iter().take(ATTEMPTS_MAX - attempts.len()) {
             attempts.spawn(renew(Arc::clone(&node), lease, *path));

@@ -73,7 +73,9 @@ pub fn a_node_that_cannot_send_is_replaced(seed: u64) {
 /// no acknowledgements, so the requests end only when the node closes its links.
 pub fn a_node_that_cannot_receive_is_replaced(seed: u64) {
     let (world, roles) = start(seed, 4);
-    cut_off(world, &[roles.non_voters[0]], Dropped::Incoming, LINK_TIMEOUT_MS + PROMISED_MS);
+    // Each link that carries requests has an unanswered one by the end of the lease.
+    let last_request_ms = PROMISED_SILENCE_MS + PEER_PROBE_TIMEOUT_MS + PEER_TICK_MS;
+    cut_off(world, &[roles.non_voters[0]], Dropped::Incoming, last_request_ms + PROMISED_MS);
 }
 
 pub fn a_leader_that_cannot_send_is_replaced(seed: u64) {

@@ -91,7 +91,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
     script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
     script!(partitions::a_node_that_cannot_send_is_replaced, 2),
-    script!(partitions::a_node_that_cannot_receive_is_replaced, 2),
+    script!(partitions::a_node_that_cannot_receive_is_replaced, 4),
     script!(partitions::a_leader_that_cannot_send_is_replaced, 2),
     script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 2),
     script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 2),
