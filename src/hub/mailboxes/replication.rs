@@ -251,11 +251,17 @@ impl Replication {
         }
     }
 
+    /// Whether a slot has a detached copy.
+    #[inline]
+    pub fn is_detached(&self, slot: Slot) -> bool {
+        self.detached.contains(slot)
+    }
+
     /// Records a write command on a slot. Returns whether it has missed a detached copy. Expiry and eviction miss none,
     /// but a command that changes nothing does: it may delete a key that only the copy still has.
     #[inline]
     pub fn note_write(&self, slot: Slot) -> bool {
-        self.detached.contains(slot) && self.note_missed(slot)
+        self.is_detached(slot) && self.note_missed(slot)
     }
 
     /// Records that a write to a slot has not reached its detached copy. Returns false if there is no such copy any more.
@@ -263,7 +269,7 @@ impl Replication {
     fn note_missed(&self, slot: Slot) -> bool {
         let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
         // The copy may have left since the first check, and then no call would release the slot.
-        let is_detached = self.detached.contains(slot);
+        let is_detached = self.is_detached(slot);
         if is_detached && progress.missed.insert(slot) {
             self.has_missed.notify_one();
         }

@@ -11,7 +11,9 @@ use larder::cluster::slot_table::{SlotRange, SlotTable, TableVersion};
 use larder::hub::mailboxes::replication::WritePosition;
 use larder::peer::node::Node;
 use larder::raft::RaftStatus;
-use larder::store::transfer::digest::SlotChecksum;
+use larder::store::db::Db;
+use larder::store::index::ScanPosition;
+use larder::store::transfer::digest::{CopyRepair, SlotChecksum};
 
 use crate::current_copies::CurrentCopies;
 use crate::host::Host;
@@ -117,21 +119,17 @@ impl Seen {
         if hub.replication.is_active() && !writes.is_empty() {
             return None;
         }
-        let checksum = |node: &Node| {
-            node.hub().keyspace.with_slot(slot, |db, number| {
-                let mut checksum = SlotChecksum::new(number, 0);
-                while !checksum.is_complete() {
-                    checksum.step(db, node.clock().wall_ms());
-                }
-                checksum.sum
-            })
+        // A detached copy stays in sync although it misses evictions. It must still have each key that its primary has.
+        let misses_evictions = self.are_nodes_full && hub.replication.is_detached(slot);
+        let has_writes = |replica: &Node| {
+            if misses_evictions {
+                key_checksums(&primary, slot).is_subset(&key_checksums(replica, slot))
+            } else {
+                slot_checksum(&primary, slot) == slot_checksum(replica, slot)
+            }
         };
         let is_in_sync = |node: &Arc<Node>| {
-            // The copy of a node that stops stays in sync although it misses evictions.
-            let mut members = self.newest.in_sync(slot.number());
-            members.any(|member| {
-                member.process() == node.process() && !(self.are_nodes_full && member.is_restarting())
-            })
+            self.newest.in_sync(slot.number()).any(|member| member.process() == node.process())
         };
         let describe = |node: &Node| {
             let view = node.hub().cluster.router.view();
@@ -141,8 +139,7 @@ impl Seen {
         };
         for replica in hosts.iter().filter_map(Host::node).filter(is_in_sync) {
             assert!(
-                checksum(&replica) == checksum(&primary)
-                    || self.are_nodes_full && replica.hub().keyspace.slot_len(slot) == 0,
+                has_writes(&replica) || self.are_nodes_full && replica.hub().keyspace.slot_len(slot) == 0,
                 "S2: {key} of {} differs on {} at version {}",
                 describe(&primary),
                 describe(&replica),
@@ -226,4 +223,34 @@ fn describe(node: &Node) -> String {
         table.full_version(),
         table.cluster
     )
+}
+
+fn complete(mut checksum: SlotChecksum, db: &Db, now_ms: u64) -> u64 {
+    while !checksum.is_complete() {
+        checksum.step(db, now_ms);
+    }
+    checksum.sum
+}
+
+/// The checksum of all keys that a node has in a slot.
+fn slot_checksum(node: &Node, slot: Slot) -> u64 {
+    let now_ms = node.clock().wall_ms();
+    node.hub().keyspace.with_slot(slot, |db, number| complete(SlotChecksum::new(number, 0), db, now_ms))
+}
+
+/// The name and the checksum of each key that a node has in a slot.
+fn key_checksums(node: &Node, slot: Slot) -> BTreeSet<(Vec<u8>, u64)> {
+    let now_ms = node.clock().wall_ms();
+    node.hub().keyspace.with_slot(slot, |db, number| {
+        let mut names = Vec::new();
+        let mut next = Some(ScanPosition::default());
+        while let Some(from) = next {
+            next = CopyRepair::new(db).sample_keys(number, from, &mut names);
+        }
+        let with_checksum = |name: Vec<u8>| {
+            let checksum = complete(SlotChecksum::of_key(db, &name, 0, now_ms), db, now_ms);
+            (name, checksum)
+        };
+        names.into_iter().map(with_checksum).collect()
+    })
 }
