@@ -206,8 +206,9 @@ pub(super) fn is_valid_entry(entry: &Entry) -> bool {
             _ => true,
         },
         EntryPayload::Membership(voters) => {
+            // There may be more than two: openraft adds a set if a change begins before the last one has ended.
             let sets = voters.get_joint_config();
-            (1..=2).contains(&sets.len()) && sets.iter().all(|set| !set.is_empty())
+            !sets.is_empty() && sets.iter().all(|set| !set.is_empty())
         }
     }
 }

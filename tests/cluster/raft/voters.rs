@@ -64,6 +64,34 @@ fn a_dead_voter_is_replaced() {
     }
 }
 
+/// Begins a change of the voters, and abandons it in its joint configuration, as a timeout does.
+async fn abandon_change(leader: &Consensus, wanted: &[NodeId]) {
+    let mut status = leader.status();
+    let has_begun =
+        status.wait_for(|status| status.is_joint && wanted.iter().all(|id| status.voters.contains(id)));
+    tokio::select! {
+        outcome = leader.reconfigure_voters(wanted) => panic!("the change has ended with {outcome:?}"),
+        _ = has_begun => {}
+    }
+}
+
+/// Each further change adds its set of voters to the joint configuration.
+#[test]
+fn the_log_commits_after_several_abandoned_changes_of_the_voters() {
+    run(async {
+        let net = Net::bootstrapped(17, 7, 3).await;
+        net.set_faults(0, 20);
+        let leader = net.leader().await;
+        for new in [4, 5, 6] {
+            abandon_change(&leader, &[leader.id(), id(3), id(new)]).await;
+            leader.propose(TableChange::Join(member(40 + new))).await.expect("agreed").expect("fits");
+            assert!(leader.status().borrow().is_joint);
+        }
+        net.kill(leader.id()).await;
+        adjust(&net, &[4, 5, 6]).await;
+    });
+}
+
 #[test]
 fn a_leader_that_loses_its_vote_transfers_leadership() {
     for seed in 0..6 {
