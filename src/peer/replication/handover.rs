@@ -70,10 +70,12 @@ pub(crate) async fn give_back(node: Arc<Node>) {
         changes.mark_unchanged();
         let withheld = node.ownership().withheld();
         let table = node.ownership().table();
-        let holders = table.present().filter(|member| table.in_sync_slots(member.id).intersects(&withheld));
+        // A member that is stopping may take no slot over any more. The slot would return with its absence, and start empty.
+        let staying = table.present().filter(|member| !member.is_restarting());
+        let holders = staying.filter(|member| table.in_sync_slots(member.id).intersects(&withheld));
         // The next member in a circle: if it lacks the keys, too, each other one gets its turn.
         let Some(to) = holders.map(|member| member.id).min_by_key(|other| (*other < id, *other)) else {
-            // There is no such slot, or its members have stopped.
+            // There is no such slot, or its members are stopping or have stopped.
             if changes.changed().await.is_err() {
                 return;
             }

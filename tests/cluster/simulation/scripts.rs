@@ -114,5 +114,5 @@ pub const SCRIPTS: &[Script] = &[
     script!(scale::a_crash_among_30_nodes_makes_few_tables, 1),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
     script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),
-    script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 2),
+    script!(stopped_copies::an_owner_without_its_copy_waits_for_a_stopped_member, 8),
 ];
