@@ -225,7 +225,7 @@ fn describe(node: &Node) -> String {
     )
 }
 
-fn complete(mut checksum: SlotChecksum, db: &Db, now_ms: u64) -> u64 {
+fn finish_checksum(mut checksum: SlotChecksum, db: &Db, now_ms: u64) -> u64 {
     while !checksum.is_complete() {
         checksum.step(db, now_ms);
     }
@@ -235,7 +235,9 @@ fn complete(mut checksum: SlotChecksum, db: &Db, now_ms: u64) -> u64 {
 /// The checksum of all keys that a node has in a slot.
 fn slot_checksum(node: &Node, slot: Slot) -> u64 {
     let now_ms = node.clock().wall_ms();
-    node.hub().keyspace.with_slot(slot, |db, number| complete(SlotChecksum::new(number, 0), db, now_ms))
+    node.hub()
+        .keyspace
+        .with_slot(slot, |db, number| finish_checksum(SlotChecksum::new(number, 0), db, now_ms))
 }
 
 /// The name and the checksum of each key that a node has in a slot.
@@ -248,7 +250,7 @@ fn key_checksums(node: &Node, slot: Slot) -> BTreeSet<(Vec<u8>, u64)> {
             next = CopyRepair::new(db).sample_keys(number, from, &mut names);
         }
         let with_checksum = |name: Vec<u8>| {
-            let checksum = complete(SlotChecksum::of_key(db, &name, 0, now_ms), db, now_ms);
+            let checksum = finish_checksum(SlotChecksum::of_key(db, &name, 0, now_ms), db, now_ms);
             (name, checksum)
         };
         names.into_iter().map(with_checksum).collect()
