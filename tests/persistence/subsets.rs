@@ -1,4 +1,5 @@
-//! Some or all of three nodes restart together while clients write. No value is wrong, and no key is lost.
+//! Some or all of three nodes restart together while clients write. No value is wrong, and no key is lost. Only a
+//! full node that takes over slots may evict a few.
 //!
 //! Each test restarts a few subsets once. At night it restarts all seven 20 times, or `LARDER_TEST_ROUNDS` times if that
 //! is set.
@@ -83,13 +84,27 @@ fn restart_with_room(replicas: &str, usual: &[&'static [usize]]) {
 fn restart_when_full(replicas: &str, usual: &[&'static [usize]]) {
     let mut cluster = start(replicas);
     fill(&cluster, MANY_KEYS);
+    let mut evicted = 0;
     for nodes in subsets(usual) {
         cluster.wait_ok();
         // The nodes evict for each other a little longer than the writes last.
         let keys = steady("the number of keys", || cluster.key_count());
         assert!(keys < MANY_KEYS as i64, "all keys fit");
         restart(&mut cluster, nodes, |_| ());
-        assert_eq!(cluster.key_count(), keys, "{nodes:?}\n{}", cluster.output());
+        let kept = cluster.key_count();
+        if replicas == "0" || nodes == ALL {
+            assert_eq!(kept, keys, "{nodes:?}\n{}", cluster.output());
+        } else {
+            // A replica has taken over slots, and a primary needs a few bytes more for each key. Full nodes keep 98 % of
+            // their keys, however often that happens.
+            assert!(kept <= keys, "{nodes:?}: {kept} of {keys} keys\n{}", cluster.output());
+            evicted += keys - kept;
+            assert!(
+                evicted * 100 <= keys * 2,
+                "{nodes:?}: {evicted} of {keys} evicted\n{}",
+                cluster.output()
+            );
+        }
         restart_under_writes(&mut cluster, nodes);
         let left = cluster.key_count();
         assert!(left > keys * 95 / 100, "{nodes:?}: {left} of {keys} keys\n{}", cluster.output());
@@ -113,5 +128,5 @@ fn full_nodes_without_replicas_restart_together() {
 
 #[test]
 fn full_nodes_with_replicas_restart_together() {
-    restart_when_full("1", &[ALL]);
+    restart_when_full("1", &[ALL, &[0, 1]]);
 }
