@@ -22,6 +22,7 @@ const STUCK_MS = 120_000;
 const CHECKS_AT_ONCE = 500;
 
 const transactions = [];
+const delivered = new Set();
 const hasRun = new Set();
 const completed = new Set();
 const faults = [];
@@ -70,14 +71,31 @@ async function startProducers(host) {
   await Promise.all(Array.from({ length: PRODUCERS_FOR_EACH_GATEWAY }, () => produce(producer)));
 }
 
+/**
+ * Checks each job when the server delivers it. Its start would be too late: BullMQ holds delivered jobs while it has no
+ * connection, and then runs them although their locks have expired and another worker has completed them.
+ */
+class CheckingWorker extends Worker {
+  createJob(data, jobId) {
+    delivered.add(jobId);
+    if (completed.has(jobId)) faults.push(`${jobId} is delivered again after its completion was acknowledged`);
+    return super.createJob(data, jobId);
+  }
+}
+
+function recordCompletion(job) {
+  if (completed.has(job.id)) faults.push(`the completion of ${job.id} was acknowledged twice`);
+  completed.add(job.id);
+}
+
 function startWorker(host, queue) {
   const work = async (job) => {
-    if (completed.has(job.id)) faults.push(`${job.id} runs again after its completion was acknowledged`);
+    if (!delivered.has(job.id)) faults.push(`${job.id} was not checked: this BullMQ does not call createJob`);
     hasRun.add(job.id);
   };
   const connection = { host, db: DATABASE, retryStrategy: () => PAUSE_MS };
-  const worker = new Worker(queue, work, { connection, ...WORKER_OPTIONS });
-  worker.on('error', countError).on('completed', (job) => completed.add(job.id));
+  const worker = new CheckingWorker(queue, work, { connection, ...WORKER_OPTIONS });
+  worker.on('error', countError).on('completed', recordCompletion);
 }
 
 async function waitForWorkers(redis) {
