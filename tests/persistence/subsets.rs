@@ -1,5 +1,5 @@
-//! Some or all of three nodes restart together while clients write. No value is wrong, and no key is lost. Only a
-//! full node that takes over slots may evict a few.
+//! Some or all of three nodes restart together while clients write. No value is wrong, and no key is lost, with
+//! one exception: a node at `maxmemory` may evict a few keys when it takes over slots.
 //!
 //! Each test restarts a few subsets once. At night it restarts all seven 20 times, or `LARDER_TEST_ROUNDS` times if that
 //! is set.
@@ -95,8 +95,8 @@ fn restart_when_full(replicas: &str, usual: &[&'static [usize]]) {
         if replicas == "0" || nodes == ALL {
             assert_eq!(kept, keys, "{nodes:?}\n{}", cluster.output());
         } else {
-            // A replica has taken over slots, and a primary needs a few bytes more for each key. Full nodes keep 98 % of
-            // their keys, however often that happens.
+            // A promoted replica adds its keys to the eviction queues, and evicts a few keys to make room for that.
+            // All such restarts together may cost at most 2 % of the keys.
             assert!(kept <= keys, "{nodes:?}: {kept} of {keys} keys\n{}", cluster.output());
             evicted += keys - kept;
             assert!(
