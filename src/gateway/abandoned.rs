@@ -4,7 +4,7 @@
 //! gateway dropped that, the old value would stay for good. The stamp keeps such a write from undoing a later one.
 //!
 //! Bound: [`GATEWAY_ABANDONED_BYTES`] for each worker. Beyond half of that, only the keys are kept, to be evicted. Beyond all
-//! of it, only their hash slots are kept, and all keys in them are evicted.
+//! of it, writes are dropped, which is allowed because none of them was acknowledged.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,7 +25,7 @@ use crate::pending::PART_BYTES;
 use crate::pool::UpstreamPool;
 use crate::transfer::upstream_key;
 use larder_base::limits::{GATEWAY_ABANDONED_BYTES, GATEWAY_RETRY_MS};
-use larder_base::slot::{Slot, slot_of};
+use larder_base::slot::Slot;
 use larder_command::core::link::stamp::Stamp;
 use larder_config::choices::WriteAcks;
 use larder_hub::clients::Client;
@@ -33,6 +33,9 @@ use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::fencing::Fence;
 use larder_resp::args::OwnedArgs;
 use larder_store::write_order::Wait;
+
+/// Least time between two warnings of a worker that it drops writes.
+const WARNING_PERIOD_MS: u64 = 60_000;
 
 /// An invalidation of keys in one slot.
 pub(crate) struct AbandonedWrite {
@@ -49,14 +52,14 @@ pub(crate) struct AbandonedWrite {
 
 impl AbandonedWrite {
     /// Replaces the write by the eviction of these keys.
-    pub(crate) fn evict(&mut self, keys: &[Vec<u8>], wait: Wait) {
+    pub(crate) fn evict(&mut self, keys: &[Vec<u8>]) {
         let mut words = vec![&b"UNLINK"[..]];
         words.extend(keys.iter().map(Vec::as_slice));
         let mut bytes = Vec::new();
         OwnedArgs::from_slices(&words).as_args().encode_into(&mut bytes);
         self.bytes = bytes.into();
         self.requests = 1;
-        self.stamp.wait = wait;
+        self.stamp.wait = Wait::Eviction;
     }
 
     fn memory_bytes(&self) -> usize {
@@ -103,9 +106,8 @@ struct Queues {
     /// The writes of a slot are delivered one after another.
     by_slot: BTreeMap<Slot, VecDeque<AbandonedWrite>>,
     bytes: usize,
-    /// For each hash slot, the last write that has found no room, without its bytes.
-    overflow: BTreeMap<Slot, AbandonedWrite>,
-    has_warned: bool,
+    /// The time on the monotonic clock from which a dropped write is logged again.
+    next_warning_ms: u64,
 }
 
 /// The abandoned invalidations of one worker.
@@ -116,54 +118,30 @@ pub(crate) struct AbandonedWrites {
 }
 
 impl AbandonedWrites {
-    /// Adds a write of these keys.
-    pub(crate) fn add(&self, slot: Slot, mut write: AbandonedWrite, keys: &[Vec<u8>]) {
+    /// Adds a write of these keys, or drops it if there is no room.
+    pub(crate) fn add(&self, slot: Slot, mut write: AbandonedWrite, keys: &[Vec<u8>], now_ms: u64) {
         let queues = &mut *self.queues.borrow_mut();
-        self.has_new.notify_one();
         if queues.bytes + write.memory_bytes() > GATEWAY_ABANDONED_BYTES / 2 {
-            write.evict(keys, Wait::Eviction);
+            write.evict(keys);
         }
+
         if queues.bytes + write.memory_bytes() <= GATEWAY_ABANDONED_BYTES {
-            return queues.push(slot, write);
-        }
-        if !std::mem::replace(&mut queues.has_warned, true) {
+            queues.bytes += write.memory_bytes();
+            queues.by_slot.entry(slot).or_default().push_back(write);
+            self.has_new.notify_one();
+        } else if now_ms >= queues.next_warning_ms {
+            queues.next_warning_ms = now_ms + WARNING_PERIOD_MS;
             warn!(
-                "clients have abandoned more invalidations than the gateway can keep: it will evict their whole hash \
-                 slots, and the databases 1 to 15 may keep old values; raise the timeout of the clients"
+                "clients have abandoned more invalidations than the gateway can keep: it drops the rest, whose keys may \
+                 keep their old values; let clients read their replies before they disconnect, or raise their timeout"
             );
-        }
-        if slot.is_hash_slot() {
-            queues.overflow.insert(slot, AbandonedWrite { bytes: Bytes::new(), call: None, ..write });
         }
     }
 }
 
 impl Queues {
-    fn push(&mut self, slot: Slot, write: AbandonedWrite) {
-        self.bytes += write.memory_bytes();
-        self.by_slot.entry(slot).or_default().push_back(write);
-    }
-
-    /// Queues the eviction of the slots in `overflow`. A request names its slot by a key, so this searches one for each.
-    fn queue_overflow(&mut self) {
-        let mut number = 0_u32;
-        while !self.overflow.is_empty() {
-            number += 1;
-            let key = number.to_le_bytes();
-            let slot = slot_of(&key);
-            let Some(mut write) = self.overflow.remove(&slot) else { continue };
-            write.evict(&[key.to_vec()], Wait::SlotEviction);
-            // The later eviction covers the earlier one, so a slot has at most one beyond the bound.
-            match self.by_slot.get_mut(&slot).and_then(VecDeque::back_mut) {
-                Some(last) if last.stamp.wait == Wait::SlotEviction => *last = write,
-                _ => self.push(slot, write),
-            }
-        }
-    }
-
     /// Advances the first write of each slot. Those that have failed are sent again only if that `is_due`.
     fn advance(&mut self, pool: &UpstreamPool, notifier: &Rc<ReplyNotifier>, is_due: bool) {
-        self.queue_overflow();
         self.by_slot.retain(|slot, writes| {
             let mut is_due = is_due;
             while let Some(write) = writes.front_mut()
@@ -176,7 +154,6 @@ impl Queues {
             }
             !writes.is_empty()
         });
-        self.has_warned &= !self.by_slot.is_empty();
     }
 }
 

@@ -38,14 +38,12 @@ pub enum Wait {
     Abandoned,
     /// It is a deletion in place of an abandoned invalidation that cannot run. So it may only evict its keys.
     Eviction,
-    /// As `Eviction`, for all keys of its slot.
-    SlotEviction,
 }
 
 impl Wait {
     /// Whether nobody waits for the reply.
     pub fn is_abandoned(self) -> bool {
-        matches!(self, Self::Abandoned | Self::Eviction | Self::SlotEviction)
+        matches!(self, Self::Abandoned | Self::Eviction)
     }
 }
 

@@ -137,9 +137,9 @@ impl Abandonment {
             fence: context.worker.hub.cluster.fences.own(),
         };
         if self.has_dropped_write {
-            write.evict(&keys, Wait::Eviction);
+            write.evict(&keys);
         }
-        context.upstreams.abandoned.add(slot, write, &keys);
+        context.upstreams.abandoned.add(slot, write, &keys, context.worker.state.mono_ms());
     }
 
     /// The keys that would have a wrong value without this part.

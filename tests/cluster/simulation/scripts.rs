@@ -71,7 +71,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::a_write_in_a_socket_does_not_undo_a_later_one, 8),
     script!(gateway::no_write_is_skipped_for_the_old_input_of_a_stalled_gateway, 4),
     script!(gateway::a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one, 4),
-    script!(gateway::too_many_abandoned_invalidations_cause_misses_and_no_old_values, 2),
+    script!(gateway::too_many_abandoned_invalidations_cost_no_other_key, 2),
     script!(gateway::requests_wait_until_their_node_has_a_lease_again, 4),
     script!(gateway::requests_fail_at_once_while_an_outage_outlasts_the_hold, 2),
     script!(gateway::no_replica_answers_a_client_that_has_just_sent_ping, 4),

@@ -16,13 +16,10 @@ use crate::core::session::RunMode;
 use crate::core::spec::Spec;
 use crate::core::spec::flags::{READONLY, WRITE};
 use crate::dispatch::route;
-use larder_base::slot::slot_of;
 use larder_config::choices::WriteAcks;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_store::index::ScanPosition;
-use larder_store::index::scan::ScanCursor;
 use larder_store::key::Key;
 use larder_store::value::ValueType;
 use larder_store::write_order::{Arrival, Effect, Fate, Later, Wait, WriteKind, fate};
@@ -163,11 +160,6 @@ fn count_entries(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) -> Option<usize> {
 #[cold]
 fn meet_fate(cx: &mut Cx<'_>, name: &[u8], kind: WriteKind, arrival: &Arrival) {
     let key = cx.data.key(name);
-    if arrival.wait == Wait::SlotEviction {
-        for name in keys_of_slot(cx, &key) {
-            meet_fate(cx, &name, kind, &Arrival { wait: Wait::Eviction, ..*arrival });
-        }
-    }
     let Some(later) = cx.data.guard(key.shard).map(|shard| shard.history.later(key.hashed, arrival)) else {
         return;
     };
@@ -210,23 +202,6 @@ fn meet_fate(cx: &mut Cx<'_>, name: &[u8], kind: WriteKind, arrival: &Arrival) {
 fn is_evictable(cx: &Cx<'_>, name: &[u8]) -> bool {
     let config = cx.worker.config();
     config.cluster_write_acks != WriteAcks::All && may_evict(cx.hub, config, cx.data.db, name)
-}
-
-/// All keys in the hash slot of a key.
-fn keys_of_slot(cx: &mut Cx<'_>, key: &Key<'_>) -> Vec<Box<[u8]>> {
-    let count = cx.data.db(key).slot_entries(key.hashed.slot).max(1);
-    let mut names = Vec::new();
-    let mut next = Some(ScanCursor { slot: key.hashed.slot, position: ScanPosition::default() });
-    while let Some(step) = next.filter(|step| step.slot == key.hashed.slot) {
-        let scanned = cx.data.db(key).scanner().scan(step, count, cx.now_ms, None, |name| {
-            // The scan may continue with later slots.
-            if slot_of(name) == key.slot {
-                names.push(name.into());
-            }
-        });
-        next = scanned.0;
-    }
-    names
 }
 
 fn evict(cx: &mut Cx<'_>, key: &Key<'_>) {

@@ -198,21 +198,25 @@ pub fn a_write_that_waits_for_its_node_to_join_does_not_undo_a_later_one(seed: u
     scenario.check_at_survivor(&format!("GET {key}"), &[r#""2""#]);
 }
 
-pub fn too_many_abandoned_invalidations_cause_misses_and_no_old_values(seed: u64) {
+pub fn too_many_abandoned_invalidations_cost_no_other_key(seed: u64) {
     let mut scenario = Scenario { kills: true, ..Scenario::new(seed) };
     let [tag, filler] = scenario.tags_of(scenario.victim);
-    scenario.check_tagged(&tag, "MSETNX @deleted 1 @neighbour 1", &["1"]);
+    scenario.check_tagged(&tag, "MSETNX @late 1 @neighbour 1", &["1"]);
+    scenario.check_tagged(&filler, "MSETNX @early 1 @neighbour 1", &["1"]);
     scenario.fail();
+    scenario.abandon(scenario.survivors[0], &filler, &["DEL @early"]);
     let long = format!("DEL @{}", "k".repeat(60_000));
     let short = ["DEL @"; 200].join("\n");
     for flood in [vec![long.as_str(); GATEWAY_ABANDONED_BYTES / long.len()], vec![&short]] {
         scenario.abandon(scenario.survivors[0], &filler, &flood);
         scenario.world.pass(DELIVERY_MS);
     }
-    scenario.abandon(scenario.survivors[0], &tag, &["DEL @deleted"]);
+    scenario.abandon(scenario.survivors[0], &tag, &["DEL @late"]);
     scenario.wait_for_failover();
     scenario.wait_for_return();
-    scenario.check_tagged(&tag, "MGET @deleted @neighbour", &["[nil, nil]"]);
+    scenario.check_tagged(&filler, "MGET @early @neighbour", &[r#"[nil, "1"]"#]);
+    // The last deletion was dropped, which shows that the flood has reached the bound.
+    scenario.check_tagged(&tag, "MGET @late @neighbour", &[r#"["1", "1"]"#]);
 }
 
 /// Without a failure, the replies have an order that one server could have given them, and no write is lost.
