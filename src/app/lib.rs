@@ -50,7 +50,6 @@ use larder_monitor::{HttpServer, start_overview};
 use larder_persistence::jobs::JobRunner;
 use larder_persistence::redis::append_only;
 use larder_persistence::restart;
-use larder_persistence::upgrade::{self, Program};
 use larder_server::net::listener::BoundListener;
 use larder_server::{Server, shutdown};
 use larder_store::compression::Mode;
@@ -72,34 +71,28 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
         tracing::info!("{note}");
     }
     warn_of_maxmemory(&store.load());
-    let program = Program::of_this_process();
-    let inherited = upgrade::inherit()?;
     let hub = build(store);
-    let refused = upgrade::restore_parameters(&hub.config, &inherited.parameters);
-    hub.persistence.status().upgrade = inherited.failure.or(refused).map(Err);
-    hub.persistence.status().is_upgraded = inherited.users.is_some();
     let config = hub.config.load();
     flash::open(&hub, &config)?;
-    rule_sources::load(&hub, inherited.rules)?;
-    let reload = security::start(&hub, inherited.users)?;
+    rule_sources::load(&hub)?;
+    let reload = security::start(&hub)?;
     // The request fails if one is pending, or if there is nothing to reload.
     let on_hangup = move || {
         reopen_log();
         let _ = reload.try_send(());
     };
     shutdown::handle_signals(&hub, on_hangup).context("cannot install signal handlers")?;
-    let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot)?;
+    let snapshot = restart::find_snapshot(&hub, &config)?;
     if snapshot.is_none() {
         // No load holds back the first writes, so the tier must be ready for them.
         hub.keyspace.start_flash();
     }
-    let primary = inherited.primary.map_or_else(|| config.replicaof.0.clone(), |changed| changed.address);
-    hub.persistence.set_primary(primary);
+    hub.persistence.set_primary(config.replicaof.0.clone());
     // This measures the empty server, before a snapshot or a client adds keys.
     hub.check_memory();
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
-    let server = Server::start(Arc::clone(&hub), &config, inherited.listeners)?;
+    let server = Server::start(Arc::clone(&hub), &config)?;
     start_overview(&hub, server.local_addrs()).context("cannot start a thread")?;
     let http = HttpServer::start(&hub, http_port)?;
     hub.record_start();
@@ -119,7 +112,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
         None
     };
     restart::end_load(&hub);
-    let jobs = JobRunner::start(&hub, program.clone())?;
+    let jobs = JobRunner::start(&hub)?;
     // This thread now sleeps until the shutdown. A failure only leaves some of the start's memory in use.
     let _ = allocator::flush_cache_of_thread();
     systemd::report_ready();
@@ -128,14 +121,13 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     let saved = stopped.as_ref().map(|(saved, _)| saved.clone());
     let _reports = saved.and_then(|saved| ProgressReports::of_save(&hub, server.local_addrs(), saved));
     let wait_for_clients = || {
-        let listeners = server.wait();
-        systemd::report_stopping(&hub);
+        server.wait();
+        systemd::report_stopping();
         if let Some(node) = node {
             node.end();
         }
-        listeners
     };
-    let ended = restart::end(&hub, stopped, jobs, &program, wait_for_clients);
+    let ended = restart::end(&hub, stopped, jobs, wait_for_clients);
     drop(http);
     hub.record_floods(true);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());

@@ -10,7 +10,7 @@ use tracing::{error, info, warn};
 
 use crate::cluster;
 use larder_base::text;
-use larder_command::acl::sources::{self, LocalUsers, NO_CALLER};
+use larder_command::acl::sources::{self, NO_CALLER};
 use larder_config::Config;
 use larder_config::choices::CertificateUser;
 use larder_config::error::SettingError;
@@ -44,17 +44,13 @@ pub(crate) fn follow_config(hub: &Arc<Hub>) {
 }
 
 /// Loads the files, and starts the thread that reloads them. A message to it also loads the changes of `aclfile`.
-/// `inherited` has the users of the program that this one has replaced.
 ///
 /// # Errors
 /// One line with the parameter or the line at fault.
-pub(crate) fn start(hub: &Arc<Hub>, inherited: Option<LocalUsers>) -> anyhow::Result<SyncSender<()>> {
+pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
     let config = hub.config.load();
     load_certificates(hub, &config)?;
     sources::load(hub, NO_CALLER)?;
-    if let Some(users) = inherited {
-        users.restore(hub);
-    }
     if config.is_clustered() {
         hub.persistence.set(Restriction::Joining, true);
         cluster::users::load(hub)?;

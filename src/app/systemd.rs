@@ -6,8 +6,6 @@
 //!   between, the thread sleeps.
 //! - `EXTEND_TIMEOUT_USEC=`: a load, a drain or a save has made progress. One that hangs still runs into the timeout.
 //! - `STOPPING=1`: the last client has gone. systemd cannot take it back, and until then SHUTDOWN ABORT may come.
-//!
-//! An upgrade in place sends no `STOPPING=1`, so the unit stays active. The new program inherits `NOTIFY_SOCKET`.
 
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -19,7 +17,6 @@ use tokio::time::sleep;
 
 use larder_base::text::counted;
 use larder_hub::Hub;
-use larder_hub::mailboxes::persistence::Ending;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_monitor::{NotReady, readiness};
 
@@ -62,11 +59,9 @@ pub(crate) fn report_ready() {
     notify(NotifyState::Ready);
 }
 
-/// Reports that the process will end, unless it replaces its program.
-pub(crate) fn report_stopping(hub: &Hub) {
-    if !is_upgrading(hub) {
-        notify(NotifyState::Stopping);
-    }
+/// Reports that the process will end.
+pub(crate) fn report_stopping() {
+    notify(NotifyState::Stopping);
 }
 
 async fn report(hub: &Hub) {
@@ -95,17 +90,12 @@ fn status(hub: &Hub) -> String {
     if hub.shutdown_signal.requested().is_none() {
         return readiness(hub).map_or_else(|NotReady(reason)| reason, |()| RUNNING.to_owned());
     }
-    let goal = if is_upgrading(hub) { "upgrading" } else { "stopping" };
     let is_in_cluster = hub.cluster.is_enabled() && !hub.cluster.router.is_stopped();
     match hub.persistence.status().final_saved_keys {
-        Some(keys) => format!("{goal}: saving the snapshot, {} so far", counted(keys, "key")),
-        None if is_in_cluster => format!("{goal}: handing over the slots"),
-        None => format!("{goal}: closing the connections"),
+        Some(keys) => format!("stopping: saving the snapshot, {} so far", counted(keys, "key")),
+        None if is_in_cluster => "stopping: handing over the slots".to_owned(),
+        None => "stopping: closing the connections".to_owned(),
     }
-}
-
-fn is_upgrading(hub: &Hub) -> bool {
-    matches!(hub.persistence.status().ending, Ending::Upgrade { .. })
 }
 
 /// Sends one notification. Only the first failure is logged.

@@ -18,8 +18,8 @@
 //!    Add a variant at the end of its enum, and leave the old variant as it is.
 //! 3. Write the new form only if the slot table has the new level. Until then, the previous release must read everything.
 //!    `tests/cluster/e2e/mixed_releases.rs` runs a cluster of that release and this build.
-//! 4. Some formats name no level: `cluster.users`, `cluster.promise`, `cluster.id`, `cluster.losses`, `prefix.rules`, the
-//!    snapshot of a single server, and the settings of an upgrade in place. Put new data beside the old form: in another
+//! 4. Some formats name no level: `cluster.users`, `cluster.promise`, `cluster.id`, `cluster.losses`, `prefix.rules`, and the
+//!    snapshot of a single server. Put new data beside the old form: in another
 //!    file, or in an auxiliary field of the snapshot. The greeting and the handshake come before the levels are known, and never change.
 //! 5. Add the samples of the new level. Delete the samples and the forms of a level when the program no longer reads it.
 //!

@@ -75,14 +75,6 @@ pub(crate) enum Task {
         #[command(flatten)]
         server: ServerFlags,
     },
-    /// Replace a running server by the installed program, and keep its keys
-    Upgrade {
-        /// Upgrade a cluster node even if that loses keys or the quorum
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        server: ServerFlags,
-    },
     /// Print the completions for a shell
     Completions {
         /// The shell; for bash, load them with `source <(larder completions bash)`

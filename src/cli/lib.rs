@@ -15,7 +15,7 @@
 //! - `cluster`: `larder cluster`
 //! - `watch`: the subcommands that show the overview
 //! - `probe`: `larder healthcheck`
-//! - `transfer`: `larder estimate`, `larder import`, `larder export` and `larder upgrade`
+//! - `transfer`: `larder estimate`, `larder import` and `larder export`
 //! - `health`: the lines and the exit code of a health status
 //! - `table`: tables of text
 //! - `output`: writes to the standard output and error, without the control characters in a server's texts
@@ -263,10 +263,6 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
             let target = target_of(&server)?;
             Invocation::run(move || Transfer::Export(export).run(&target, &complain))
         }
-        Task::Upgrade { force, server } => {
-            let target = target_of(&server)?;
-            Invocation::run(move || Transfer::Upgrade { force }.run(&target, &complain))
-        }
         Task::Completions { shell } => Invocation::Print(help::completions(shell)),
         Task::Man => Invocation::Print(help::manual()?),
     })
@@ -320,13 +316,7 @@ fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> an
         return Ok(Invocation::Print(file::render(&startup.config, &startup.overridden)));
     }
     if matches.get_flag("print-formats") {
-        // A cluster node asks its next program like this before an upgrade, when a refusal still loses nothing.
-        let config = &startup.config;
-        if config.is_clustered() {
-            let addresses = if config.cluster_bind.is_empty() { &config.bind } else { &config.cluster_bind };
-            config.check_cluster_secret(addresses.iter().map(|address| address.ip))?;
-        }
-        return Ok(Invocation::Print(format!("{}\n", config.format_levels())));
+        return Ok(Invocation::Print(format!("{}\n", startup.config.format_levels())));
     }
     startup.warnings.extend(append_only::check_times(&startup.append_only, &startup.config)?);
     // The path stays valid if the working directory changes.

@@ -18,20 +18,13 @@ pub fn memory_bytes() -> Option<u64> {
     OS.memory_limit_bytes().into_iter().chain(OS.physical_bytes()).min()
 }
 
-/// Memory that this process can still take; `None` if that is unknown.
-pub fn free_memory_bytes() -> Option<u64> {
-    let below_limit = memory_bytes().map(|limit| limit.saturating_sub(OS.resident_bytes()));
-    below_limit.into_iter().chain(OS.available_bytes()).min()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{cores, free_memory_bytes, memory_bytes};
+    use super::{cores, memory_bytes};
 
     #[test]
     fn this_machine_has_memory_and_a_core() {
         assert!(cores() >= 1);
         assert!(memory_bytes().is_some_and(|bytes| bytes > 1 << 20));
-        assert!(free_memory_bytes() < memory_bytes());
     }
 }

@@ -11,11 +11,8 @@ const DEFAULT_PREFIX: &str = "LARDER_DEFAULT_";
 const FILE_VARIABLE: &str = "LARDER_CONFIG";
 /// Set by the image, where Redis's variables for the password apply under each name of the server.
 const IMAGE_VARIABLE: &str = "LARDER_IN_IMAGE";
-/// Set by a server for the program that replaces it in an upgrade.
-pub const UPGRADE_VARIABLE: &str = "LARDER_UPGRADE_FROM";
-/// Beginnings of variables that name no parameter. Tests and benchmarks set most of them.
-const FOREIGN: [&str; 6] =
-    [UPGRADE_VARIABLE, "LARDER_TEST_", "LARDER_SIM_", "LARDER_WRITE_", "LARDER_FUZZ_", "LARDER_BENCH_"];
+/// Beginnings of variables that name no parameter. Tests and benchmarks set them.
+const FOREIGN: [&str; 5] = ["LARDER_TEST_", "LARDER_SIM_", "LARDER_WRITE_", "LARDER_FUZZ_", "LARDER_BENCH_"];
 
 /// Settings from the environment.
 #[derive(Clone, Debug, Default)]

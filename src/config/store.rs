@@ -16,7 +16,6 @@ use crate::sources::{Setting, Startup};
 use larder_base::glob;
 use larder_base::lock::{Mutex, RwLock};
 
-use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,15 +52,6 @@ pub enum ConfigError {
     /// The file could not be written; the old one is unchanged.
     #[error("ERR Rewriting config file: {0}")]
     Rewrite(String),
-}
-
-/// A parameter that CONFIG SET has changed. Its values are in the words of that command, also secret ones.
-#[derive(Serialize, Deserialize)]
-pub struct ChangedParameter {
-    pub name: String,
-    /// The value from file, environment and flags.
-    pub configured: String,
-    pub current: String,
 }
 
 /// The settings that other commands than CONFIG SET change. As in Redis, CONFIG REWRITE writes them into a `redis.conf`.
@@ -337,8 +327,7 @@ impl ConfigStore {
     /// file must get it.
     fn still_overridden(&self) -> Vec<&'static str> {
         let changed = self.changed_parameters();
-        let is_unchanged = |name: &&str| changed.iter().all(|change| change.name != *name);
-        self.overridden.iter().copied().filter(is_unchanged).collect()
+        self.overridden.iter().copied().filter(|name| !changed.contains(name)).collect()
     }
 
     /// The lines that a `redis.conf` needs to result in `config` and `commands`.
@@ -348,7 +337,7 @@ impl ConfigStore {
         commands: &CommandSettings,
     ) -> Result<Vec<Replacement>, ConfigError> {
         let changed = self.changed_parameters();
-        let is_changed = |name: &str| changed.iter().any(|change| change.name == name);
+        let is_changed = |name: &str| changed.contains(&name);
         let mut replacements = Vec::new();
         let still_overridden = self.still_overridden();
         for param in PARAMS.iter().filter(|param| !file::is_withheld(param, &still_overridden)) {
@@ -384,14 +373,13 @@ impl ConfigStore {
     }
 
     /// The parameters whose values a restart would lose.
-    pub fn changed_parameters(&self) -> Vec<ChangedParameter> {
+    fn changed_parameters(&self) -> Vec<&'static str> {
         let config = self.load();
-        let values = self.configured.lock();
-        let changed = |(name, current): (&str, String)| {
-            let configured = values.get(name).filter(|configured| **configured != current)?.clone();
-            Some(ChangedParameter { name: name.to_owned(), configured, current })
-        };
-        mutable_values(&config).filter_map(changed).collect()
+        let configured = self.configured.lock();
+        mutable_values(&config)
+            .filter(|(name, current)| configured.get(name).is_some_and(|value| value != current))
+            .map(|(name, _)| name)
+            .collect()
     }
 }
 

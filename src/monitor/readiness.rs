@@ -27,6 +27,10 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
         (NodeState::Serving, _) if hub.cluster.is_gateway_cut_off() => Err(NotReady(hub.health().reason)),
-        _ => hub.reason_to_wait().map_or(Ok(()), |reason| Err(NotReady(reason))),
+        (NodeState::Serving, _) => {
+            vitals.awaited.map_or(Ok(()), |awaited| Err(NotReady(awaited.to_string())))
+        }
+        (state, "") => Err(NotReady(state.name().to_owned())),
+        (state, reason) => Err(NotReady(format!("{}: {reason}", state.name()))),
     }
 }

@@ -1,5 +1,5 @@
 //! Starts the work that `hub::persistence` requests, each on a thread of its own: snapshots in `dir`, snapshots for
-//! clients, and the replication of a Redis. It also checks the conditions of `save`, and prepares an upgrade.
+//! clients, and the replication of a Redis. It also checks the conditions of `save`.
 
 use std::io;
 use std::sync::Arc;
@@ -8,16 +8,14 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Context;
-use tracing::{error, info, warn};
+use tracing::error;
 
 use crate::file;
 use crate::redis::follow::local;
 use crate::redis::serve;
 use crate::save::{Recipient, SaveOptions};
-use crate::upgrade::Program;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
-use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_hub::memory::allocator;
 
 /// Longest time between two checks. The conditions of `save` are in seconds.
@@ -38,7 +36,6 @@ pub struct JobRunner {
 struct Jobs {
     hub: Arc<Hub>,
     is_stopping: Arc<AtomicBool>,
-    program: Program,
     save: Option<JoinHandle<()>>,
     replication: Option<(JoinHandle<()>, Arc<PrimaryLink>)>,
     senders: Vec<JoinHandle<()>>,
@@ -47,12 +44,11 @@ struct Jobs {
 impl JobRunner {
     /// # Errors
     /// The thread cannot start.
-    pub fn start(hub: &Arc<Hub>, program: Program) -> anyhow::Result<Self> {
+    pub fn start(hub: &Arc<Hub>) -> anyhow::Result<Self> {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let jobs = Jobs {
             hub: Arc::clone(hub),
             is_stopping: Arc::clone(&is_stopping),
-            program,
             save: None,
             replication: None,
             senders: Vec::new(),
@@ -91,7 +87,6 @@ impl Jobs {
             self.start_save();
             self.start_senders();
             self.start_replication();
-            self.start_upgrade();
             self.hub.persistence.wait_for_request(if self.awaits_thread() { THREAD_CHECK } else { CHECK });
         }
         if let Some((_, link)) = &self.replication {
@@ -182,19 +177,5 @@ impl Jobs {
         let followed = Arc::clone(&link);
         self.replication =
             spawn("larder-replica", move || local::replicate(&hub, &followed)).map(|thread| (thread, link));
-    }
-
-    fn start_upgrade(&self) {
-        let Some(request) = self.hub.persistence.status().requested_upgrade.take() else { return };
-        let plan = self.program.plan_upgrade(&self.hub, request).map_err(|error| format!("{error:#}"));
-        self.hub.persistence.status().upgrade = Some(plan.clone().map(|(_, words)| words));
-        match plan {
-            Ok((ending, words)) => {
-                info!("{words}");
-                self.hub.persistence.status().ending = ending;
-                self.hub.shutdown_signal.request(ShutdownMode::Graceful, "upgrade");
-            }
-            Err(reason) => warn!("no upgrade: {reason}"),
-        }
     }
 }

@@ -1,13 +1,12 @@
-//! Keys that outlive the process: snapshots, restarts, upgrades, and replication from and to a Redis.
+//! Keys that outlive the process: snapshots, restarts, and replication from and to a Redis.
 //! `README.md` explains the design, and names the guides for operators.
 //!
 //! A module uses only modules of the rows below it.
 //! ```text
 //! restart  loads the snapshot at the start, and saves it at the end
 //!
-//! jobs     starts snapshots, replication with Redis and upgrades when they are requested
+//! jobs     starts snapshots and replication with Redis when they are requested
 //!
-//! upgrade  replaces the program, and passes sockets, settings and keys on
 //! redis/   follows a Redis as its replica, and serves a Redis as its primary
 //!
 //! file     replaces the snapshot in `dir` without ever harming the last one
@@ -23,4 +22,3 @@ mod load;
 pub mod redis;
 pub mod restart;
 pub mod save;
-pub mod upgrade;

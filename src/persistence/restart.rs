@@ -5,19 +5,17 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
 use crate::load::{self, Loaded};
 use crate::save::{Recipient, SaveOptions};
-use crate::upgrade::{self, Program};
 use larder_base::file::{create, create_directory, open, with_suffix};
 use larder_base::text::counted;
 use larder_base::text::human_memory;
@@ -25,14 +23,13 @@ use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
 use larder_config::Config;
 use larder_hub::Hub;
-use larder_hub::mailboxes::persistence::{Ending, Restriction, SavePace};
+use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 
 /// A snapshot to be loaded.
 pub struct Snapshot {
     file: File,
     bytes: u64,
-    /// `None` if it is in memory.
-    path: Option<PathBuf>,
+    path: PathBuf,
 }
 
 impl Snapshot {
@@ -50,35 +47,27 @@ pub struct RestoredNode {
 
 /// The file of a snapshot that was read at the start.
 pub struct LoadedFile {
-    /// `None` if it is in memory.
-    path: Option<PathBuf>,
+    path: PathBuf,
 }
 
 impl LoadedFile {
-    fn name(&self) -> String {
-        self.path
-            .as_ref()
-            .map_or_else(|| "the snapshot in memory".to_owned(), |path| path.display().to_string())
-    }
-
     /// Warns that keys of the file were not loaded. It gets a second name, so that the next snapshot does not destroy them.
     pub fn keep(&self, problem: &str) {
-        match self.path.as_deref().map(keep_original) {
-            None => warn!("{}: {problem}", self.name()),
-            Some(Ok(original)) => {
-                warn!("{}: {problem}; the file stays as {}", self.name(), original.display())
+        let name = self.path.display();
+        match keep_original(&self.path) {
+            Ok(original) => warn!("{name}: {problem}; the file stays as {}", original.display()),
+            Err(error) => {
+                warn!(
+                    "{name}: {problem}; the next snapshot replaces it, because no copy can be kept: {error}"
+                );
             }
-            Some(Err(error)) => warn!(
-                "{}: {problem}; the next snapshot replaces it, because no copy can be kept: {error}",
-                self.name()
-            ),
         }
     }
 
     /// Removes a file that no process can use any more.
     pub fn remove(self) {
-        if let Some(Err(error)) = self.path.as_ref().map(fs::remove_file) {
-            warn!("cannot remove {}: {error}", self.name());
+        if let Err(error) = fs::remove_file(&self.path) {
+            warn!("cannot remove {}: {error}", self.path.display());
         }
     }
 }
@@ -100,15 +89,11 @@ fn keep_original(path: &Path) -> io::Result<PathBuf> {
     Ok(original)
 }
 
-/// Opens the snapshot that an upgrade has passed on, or else the one in `dir`. Commands get LOADING from now on.
+/// Opens the snapshot in `dir`. Commands get LOADING from now on.
 ///
 /// # Errors
 /// No snapshot could be saved in `dir`.
-pub fn find_snapshot(
-    hub: &Hub,
-    config: &Config,
-    inherited: Option<File>,
-) -> anyhow::Result<Option<Snapshot>> {
+pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapshot>> {
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
     } else if config.is_clustered() && !config.save.0.is_empty() {
@@ -127,19 +112,15 @@ pub fn find_snapshot(
             )
         })?;
     }
-    let stored = if inherited.is_none() { choose_file(hub, config) } else { None };
-    let (file, path) = match (inherited, stored) {
-        (Some(file), _) => (file, None),
-        (None, None) => return Ok(None),
-        (None, Some(path)) => match open(&path) {
-            Ok(file) => (file, Some(path)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => {
-                LoadedFile { path: Some(path) }
-                    .keep(&format!("cannot open the snapshot: {error}; starting without its keys"));
-                return Ok(None);
-            }
-        },
+    let Some(path) = choose_file(hub, config) else { return Ok(None) };
+    let file = match open(&path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => {
+            LoadedFile { path }
+                .keep(&format!("cannot open the snapshot: {error}; starting without its keys"));
+            return Ok(None);
+        }
     };
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     hub.persistence.begin_load(bytes.max(1), hub.clock.wall_ms());
@@ -156,7 +137,7 @@ fn choose_file(hub: &Hub, config: &Config) -> Option<PathBuf> {
     } else if let Some(saved) = config.snapshot_path().filter(|path| path.exists())
         && load::has_void_stubs(hub, &restart)
     {
-        LoadedFile { path: Some(restart) }
+        LoadedFile { path: restart }
             .keep(&format!("its flash file is missing or was written since, so {name} is loaded instead"));
         return Some(saved);
     }
@@ -179,11 +160,11 @@ fn check_writable(path: &Path) -> io::Result<()> {
 pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
     let Some(Snapshot { file, bytes, path }) = snapshot else { return Ok(None) };
     let loaded = LoadedFile { path };
-    info!("loading {} ({})", loaded.name(), human_memory(bytes));
+    info!("loading {} ({})", loaded.path.display(), human_memory(bytes));
     let Loaded { node, skipped, error, is_outdated, unknown_level, saved_keys, .. } =
         load::load(hub, &file, bytes);
     if let Some(level) = unknown_level {
-        bail!("{}: {level}", loaded.name());
+        bail!("{}: {level}", loaded.path.display());
     }
     let status = hub.persistence.status().load;
     if !is_outdated {
@@ -219,9 +200,9 @@ pub fn end_load(hub: &Hub) {
     hub.persistence.set(Restriction::Loading, false);
 }
 
-/// Saves the snapshot of a server that shuts down, if one is wanted. An upgrade then replaces this process.
+/// Saves the snapshot of a server that shuts down, if one is wanted.
 ///
-/// `node` is the state of a cluster node that has stopped serving. `wait_for_clients` returns the listeners when the last
+/// `node` is the state of a cluster node that has stopped serving. `wait_for_clients` returns when the last
 /// connection has ended.
 ///
 /// # Errors
@@ -230,8 +211,7 @@ pub fn end(
     hub: &Hub,
     node: Option<(SavedNode, SlotSet)>,
     jobs: JobRunner,
-    program: &Program,
-    wait_for_clients: impl FnOnce() -> Vec<TcpListener>,
+    wait_for_clients: impl FnOnce(),
 ) -> anyhow::Result<()> {
     let progress = |keys| {
         hub.persistence.status().final_saved_keys = Some(keys);
@@ -246,42 +226,16 @@ pub fn end(
     let recipient = || if hub.ends_with_rdb_file() { Recipient::Anyone } else { Recipient::Successor };
     let save_file = || if saves() { file::save(hub, recipient(), options) } else { Ok(()) };
     // A node saves while it still redirects clients, because its supervisor may not wait for both.
-    if node.is_some() && !matches!(hub.persistence.status().ending, Ending::Upgrade { .. }) {
+    if node.is_some() {
         jobs.stop();
         let saved = save_file();
         wait_for_clients();
         return saved;
     }
-    let listeners = wait_for_clients();
+    wait_for_clients();
     jobs.stop();
     if saves() && recipient() == Recipient::Successor {
         hub.keyspace.close_flash();
     }
-    let ending = hub.persistence.status().ending;
-    let Ending::Upgrade { through_memory, .. } = ending else { return save_file() };
-    let mut in_memory = None;
-    if saves() && through_memory {
-        match upgrade::save_in_memory(hub, options) {
-            Ok(file) => in_memory = Some(file),
-            Err(error) => error!("cannot save the snapshot in memory: {error}; restarting instead"),
-        }
-    }
-    // A failed save must not prevent the restart.
-    let save_or_log = || {
-        let reason = save_file().err()?;
-        error!("{reason:#}");
-        Some(reason)
-    };
-    let is_in_memory = in_memory.is_some();
-    let failure = if is_in_memory { None } else { save_or_log() };
-    let loss = failure.map(|reason| format!("the new program runs, but without the keys: {reason:#}"));
-    // The old binary may reject the new configuration and exit, which would lose the snapshot in memory.
-    let on_failure = || {
-        if is_in_memory {
-            save_or_log();
-        }
-    };
-    let error =
-        program.replace_this_process(hub, in_memory, listeners, &loss.unwrap_or_default(), on_failure);
-    Err(anyhow!("cannot restart: {error}"))
+    save_file()
 }

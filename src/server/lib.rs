@@ -30,7 +30,7 @@ mod timer;
 mod worker;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
@@ -45,10 +45,8 @@ use crate::replacement::InheritedState;
 use crate::threads::Threads;
 use crate::worker::{WorkerConfig, WorkerHandle};
 use larder_base::limits::HANDOFF_MAX;
-use larder_base::lock::Mutex;
 use larder_config::Config;
 use larder_hub::Hub;
-use larder_hub::mailboxes::persistence::Ending;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 
 /// Running server. Dropping it stops all threads and waits for them.
@@ -58,15 +56,13 @@ pub struct Server {
     /// The accepting thread. It ends after the others, or leaves them behind.
     acceptor: Threads,
     threads: Arc<Threads>,
-    kept_listeners: Arc<Mutex<Vec<TcpListener>>>,
 }
 
 impl Server {
-    /// Binds all addresses for which it has no `inherited` socket, and starts the threads. On error nothing is running,
-    /// and the message is a single line.
-    pub fn start(hub: Arc<Hub>, config: &Config, inherited: Vec<TcpListener>) -> anyhow::Result<Self> {
+    /// Binds all addresses, and starts the threads. On error nothing is running, and the message is a single line.
+    pub fn start(hub: Arc<Hub>, config: &Config) -> anyhow::Result<Self> {
         net::fd_limit::ensure_limit(&hub)?;
-        let bound = net::listener::bind(config, inherited)?;
+        let bound = net::listener::bind(config)?;
         let address =
             if config.prefers_tls_port() { BoundListener::tls_address } else { BoundListener::address };
         let local_addrs: Vec<SocketAddr> = bound.iter().filter_map(address).collect();
@@ -75,7 +71,7 @@ impl Server {
         }
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
         let acceptor = Threads::new(Arc::clone(&hub));
-        let server = Self { hub, local_addrs, acceptor, threads, kept_listeners: Arc::default() };
+        let server = Self { hub, local_addrs, acceptor, threads };
         // If a thread fails to start, dropping the server stops the others.
         server.start_threads(bound).context("cannot start a thread")?;
         Ok(server)
@@ -113,11 +109,10 @@ impl Server {
             Ok(())
         })?;
         let hub = Arc::clone(&self.hub);
-        let kept = Arc::clone(&self.kept_listeners);
         let threads = Arc::clone(&self.threads);
         self.acceptor.spawn("larder-accept".to_owned(), move || {
             let mut drained_since_ns = hub.clock.mono_ns();
-            let outcome = accept(&hub, bound, &kept, &workers, &mut drained_since_ns);
+            let outcome = accept(&hub, bound, &workers, &mut drained_since_ns);
             stop.send_replace(true);
             hub.scripting.running.close_offload_queue();
             shutdown::wait_for_threads(&hub, &threads, drained_since_ns);
@@ -131,11 +126,9 @@ impl Server {
         &self.local_addrs
     }
 
-    /// Waits until the server has stopped. Before an upgrade, it returns the TCP listeners. They stay open, so that new
-    /// connections wait in their backlogs.
-    pub fn wait(self) -> Vec<TcpListener> {
+    /// Waits until the server has stopped.
+    pub fn wait(self) {
         self.acceptor.join();
-        std::mem::take(&mut self.kept_listeners.lock())
     }
 }
 
@@ -155,7 +148,6 @@ impl Drop for Server {
 fn accept(
     hub: &Arc<Hub>,
     mut bound: Vec<BoundListener>,
-    kept: &Mutex<Vec<TcpListener>>,
     workers: &Arc<[WorkerHandle]>,
     drained_since_ns: &mut u64,
 ) -> io::Result<()> {
@@ -164,8 +156,6 @@ fn accept(
         let addresses: Vec<SocketAddr> = bound.iter().filter_map(BoundListener::address).collect();
         loop {
             let mut acceptors = JoinSet::new();
-            let mut duplicates: Vec<TcpListener> =
-                bound.iter().filter_map(BoundListener::duplicate).collect();
             for listener in bound {
                 acceptors.spawn(Acceptor::new(Arc::clone(hub), Arc::clone(workers)).run(listener));
             }
@@ -180,16 +170,13 @@ fn accept(
                 shutdown::leave_cluster(hub).await;
             }
             acceptors.shutdown().await;
-            duplicates.retain(|_| matches!(hub.persistence.status().ending, Ending::Upgrade { .. }));
             if outcome.is_err() {
                 hub.shutdown_signal.request(ShutdownMode::Immediate, "failed listener");
             }
             *drained_since_ns = hub.clock.mono_ns();
             if shutdown::drain(hub).await {
-                *kept.lock() = duplicates;
                 return outcome;
             }
-            drop(duplicates);
             info!("shutdown aborted; accepting connections again");
             bound = net::listener::rebind(&addresses, &hub.config.load()).unwrap_or_else(|reason| {
                 error!("{reason:#}; shutting down");

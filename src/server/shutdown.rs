@@ -26,7 +26,7 @@ use larder_cluster::slot_table::MembershipState;
 use larder_hub::Hub;
 use larder_hub::clients;
 use larder_hub::cluster::AdminRequest;
-use larder_hub::mailboxes::persistence::{Ending, Restriction, UpgradeRequest};
+use larder_hub::mailboxes::persistence::Restriction;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 
 /// Signals within this time after the first one count as the same.
@@ -37,14 +37,13 @@ const THREADS_WAIT_MIN: Duration = Duration::from_secs(2);
 const HELD_LOCK_WAIT: Duration = Duration::from_secs(1);
 
 /// Starts a thread that handles signals for the rest of the process. SIGTERM and SIGINT start a shutdown, and a
-/// second one exits with code 1. SIGHUP calls `on_hangup`, and SIGUSR2 requests an upgrade. Fails if the handlers cannot be installed.
+/// second one exits with code 1. SIGHUP calls `on_hangup`. Fails if the handlers cannot be installed.
 pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let inside = runtime.enter();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let mut upgrade = signal(SignalKind::user_defined2())?;
     // The handler stays installed. A write beyond `ulimit -f` then fails instead of ending the process.
     drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
     drop(inside);
@@ -60,17 +59,7 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
                         on_hangup();
                         continue;
                     }
-                    _ = upgrade.recv() => {
-                        hub.persistence.request_upgrade(UpgradeRequest::default());
-                        continue;
-                    }
                 };
-                // The operator wants the server to end, so no upgrade may follow.
-                let mut status = hub.persistence.status();
-                if matches!(status.ending, Ending::Upgrade { .. }) {
-                    status.ending = Ending::Save;
-                }
-                drop(status);
                 let now_ns = hub.clock.mono_ns();
                 match first_ns.filter(|_| hub.shutdown_signal.requested().is_some()) {
                     None => {
@@ -96,15 +85,12 @@ pub async fn leave_cluster(hub: &Hub) {
     if !hub.cluster.is_enabled() || time_limit.is_zero() || hub.persistence.has(Restriction::Loading) {
         return;
     }
-    let is_in_memory =
-        matches!(hub.persistence.status().ending, Ending::Upgrade { through_memory: true, .. });
-    let step = hub.step_of_shutdown(hub.keeps_keys_at_shutdown(), is_in_memory);
-    let restarts = matches!(step, Step::Restart(_));
+    let restarts = hub.returns_after_shutdown();
     // A signal cannot be refused. The end of a whole cluster is no fault.
     let view = hub.cluster.router.view();
     if !restarts
         && view.table.has_successor_for(view.node_id)
-        && let Some(obstacle) = hub.forecast(step)
+        && let Some(obstacle) = hub.forecast(Step::Drain(view.node_id))
     {
         warn!("draining: {}", obstacle.reason);
     }
@@ -118,9 +104,7 @@ pub async fn leave_cluster(hub: &Hub) {
         () = hub.shutdown_signal.wait_requested(ShutdownMode::Immediate) => {}
         () = hub.shutdown_signal.wait_aborted() => {}
         // The node logs the result. It ends the drain itself before this time, unless its thread is delayed.
-        ended = timeout(time_limit, outcome) => if ended.is_err() {
-            hub.cancel_upgrade_that_loses_keys();
-        },
+        _ = timeout(time_limit, outcome) => {}
     }
     if hub.shutdown_signal.requested().is_none()
         && let Err(reason) = hub.cluster.request(AdminRequest::Undrain(None))

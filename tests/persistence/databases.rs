@@ -1,4 +1,4 @@
-//! The databases 1 to 15 of a cluster in snapshots, restarts and upgrades.
+//! The databases 1 to 15 of a cluster in snapshots and restarts.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ fn fill(client: &mut Client, databases: usize) {
 }
 
 /// Each node is the primary of at least one database.
-fn restart_and_upgrade(replicas: &str, databases: usize) {
+fn restart_one_and_all(replicas: &str, databases: usize) {
     let mut cluster = start(3, &["--cluster-replicas", replicas, "--cluster-linger", "1"]);
     fill(&mut gateway(&cluster), databases);
     let expected = contents(&mut gateway(&cluster), databases);
@@ -50,10 +50,6 @@ fn restart_and_upgrade(replicas: &str, databases: usize) {
     cluster.run(1, 3);
     assert_kept(&cluster);
 
-    let upgrade = larder(cluster.address(2), &["upgrade"]);
-    assert!(upgrade.status.success(), "{}", upgrade.all());
-    assert_kept(&cluster);
-
     cluster.stop_together(&[0, 1, 2]);
     for node in 0..3 {
         cluster.run(node, 3);
@@ -62,13 +58,13 @@ fn restart_and_upgrade(replicas: &str, databases: usize) {
 }
 
 #[test]
-fn databases_without_replicas_survive_restarts_and_an_upgrade() {
-    restart_and_upgrade("0", 16);
+fn databases_without_replicas_survive_restarts() {
+    restart_one_and_all("0", 16);
 }
 
 #[test]
-fn databases_with_replicas_survive_restarts_and_an_upgrade() {
-    restart_and_upgrade("1", 4);
+fn databases_with_replicas_survive_restarts() {
+    restart_one_and_all("1", 4);
 }
 
 #[test]

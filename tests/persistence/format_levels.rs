@@ -1,13 +1,9 @@
 //! Releases with different format levels. `debug-format-level` makes the program act as another release.
 
 use std::fs;
-use std::os::unix::fs::symlink;
-use std::path::Path;
 
-use crate::data::{LARDER, info, larder};
 use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
-use crate::support::tool;
 use crate::support::writers::{PORTS, is_ready};
 
 /// `mixed_releases` in `cluster_e2e` has the whole upgrade, with clients that write.
@@ -38,33 +34,6 @@ fn the_level_rises_with_the_last_node_and_then_keeps_the_previous_release_out() 
         cluster.info(old, "cluster_node_state_reason").contains("format level")
     });
     assert!(cluster.members(0).len() == 3 && !is_ready(&cluster, old), "{}", cluster.output());
-}
-
-#[test]
-fn an_upgrade_that_skips_a_release_is_refused() {
-    let (_dir, dir) = directory();
-    let link = format!("{dir}/larder");
-    symlink(LARDER, &link).expect("a link");
-    let mut cluster = Cluster::prepare(&["--dir", "{dir}", "--debug-format-level", "1"]);
-    cluster.program = Some(link.clone());
-    cluster.bootstrap(1);
-    cluster.wait_ok();
-    let mut client = cluster.connect(0);
-    client.check("SET key value", "OK");
-    let version = cluster.info(0, "cluster_table_version");
-    fs::remove_file(&link).expect("the link");
-    let script = format!(
-        "#!/bin/sh\n[ $1 = --version ] && exec {LARDER} $1\nexec {LARDER} \"$@\" --debug-format-level 3\n"
-    );
-    tool::write_script(Path::new(&link), &script);
-
-    let refused = larder(cluster.address(0), &["upgrade"]);
-    let reason = format!("the cluster has format level 1, but {link} reads levels 2-3");
-    assert!(!refused.status.success() && refused.all().contains(&reason), "{}", refused.all());
-    // An upgrade would have closed this connection.
-    client.check("GET key", "\"value\"");
-    assert!(info(&mut client, "upgrade_error").contains("format level"));
-    assert_eq!(cluster.info(0, "cluster_table_version"), version);
 }
 
 #[test]

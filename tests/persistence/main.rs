@@ -1,4 +1,4 @@
-//! Snapshots, restarts, upgrades, and the ways from Redis and back, with real processes.
+//! Snapshots, restarts, and the ways from Redis and back, with real processes.
 //!
 //! `LARDER_TEST_ROUNDS` sets the number of
 //! crashes and restarts in the tests that repeat them.
@@ -30,4 +30,3 @@ mod subsets;
 mod support;
 mod systemd;
 mod to_redis;
-mod upgrade;

@@ -1,8 +1,8 @@
-//! The rules of PREFIX SET last over restarts and upgrades of a single server.
+//! The rules of PREFIX SET last over restarts of a single server.
 
 use std::fs;
 
-use crate::data::{LARDER, larder, wait_for_info};
+use crate::data::LARDER;
 use crate::snapshots::directory;
 use crate::support::server::Server;
 use crate::support::tool;
@@ -21,16 +21,4 @@ fn dir_keeps_the_rules_over_a_crash() {
     fs::write(format!("{dir}/prefix.rules"), "a JITTER 99").expect("a file");
     let start = tool::run(std::process::Command::new(LARDER).args(["--port", "0", "--dir", &dir]), b"");
     assert!(start.all().contains("prefix.rules; correct it"), "{}", start.all());
-}
-
-#[test]
-fn an_upgrade_keeps_the_rules_without_a_disk() {
-    let server = Server::start(&["--guard", "yes"]);
-    server.connect().check("PREFIX SET queue: EVICT no", "OK");
-    let rules = server.connect().line("PREFIX LIST").to_string();
-    assert!(larder(server.address(), &["upgrade"]).status.success());
-    server.signal("HUP");
-    let mut client = server.connect();
-    wait_for_info(&mut client, "loading", "0");
-    client.check("PREFIX LIST", &rules);
 }

@@ -232,7 +232,7 @@ fn a_failed_snapshot_is_reported_and_harms_no_other() {
 }
 
 /// Writes a script into `dir` that runs a shell line and then the server, in a mount namespace. Returns its path.
-pub fn with_mounts(dir: &str, line: &str) -> String {
+fn with_mounts(dir: &str, line: &str) -> String {
     let script = format!("{dir}/larder");
     let larder = crate::data::LARDER;
     let text = format!("#!/bin/sh\nexec unshare -rm sh -c '{line} && exec \"$0\" \"$@\"' {larder} \"$@\"\n");

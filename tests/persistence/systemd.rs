@@ -6,6 +6,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::data::{LARDER, fill_strings};
+use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
 use crate::support::server::Server;
 use crate::support::tool;
@@ -51,16 +52,17 @@ impl Supervisor {
 }
 
 #[test]
-fn a_server_is_ready_after_its_load_and_stays_active_over_an_upgrade() {
-    let mut supervisor = Supervisor::new();
-    let mut server = Server::start_program(&supervisor.program, &["--metrics-port", "0"]);
-    supervisor.wait_for(1, "READY=1");
-    supervisor.wait_for(1, "STATUS=running");
-    fill_strings(&mut server.connect(), 20_000, 'v');
+fn a_server_is_ready_after_its_load_and_reports_its_stop() {
+    let (_dir, dir) = directory();
+    let mut earlier = Server::start(&["--dir", &dir]);
+    fill_strings(&mut earlier.connect(), 20_000, 'v');
+    assert!(earlier.terminate().success(), "{}", earlier.output());
 
-    server.signal("USR2");
-    supervisor.wait_for(2, "READY=1");
+    let mut supervisor = Supervisor::new();
+    let mut server = Server::start_program(&supervisor.program, &["--metrics-port", "0", "--dir", &dir]);
+    supervisor.wait_for(1, "READY=1");
     server.connect().check("DBSIZE", "20000");
+    supervisor.wait_for(1, "STATUS=running");
     supervisor.wait_for(1, "EXTEND_TIMEOUT_USEC=");
     assert_eq!(supervisor.count("STOPPING=1"), 0, "{:?}", supervisor.received);
 

@@ -186,8 +186,7 @@ fn commands_for_clients_upgrades_and_backups_work() {
     let printed = run(&on_a_cluster(&ON_A_CLUSTER), PATIENT_MS);
     assert_printed(&printed, &["1\n2\n3\n", "urgent\njob:1\n", "imported 4 keys\nhello\n", "ada\n"]);
     assert_printed(&printed, &["QUEUED\n1\n1\n", "maxmemory-policy\n"]);
-    // The single server, and three nodes.
-    assert_eq!(printed.matches("upgraded to larder").count(), 4, "{printed}");
+    assert_printed(&printed, &["kept\n"]);
 }
 
 #[test]

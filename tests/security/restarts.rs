@@ -1,4 +1,4 @@
-//! Users and security settings hold over a restart of a node, a join, an upgrade and SIGHUP.
+//! Users and security settings hold over a restart of a node, a join and SIGHUP.
 
 use std::fs;
 
@@ -94,64 +94,6 @@ fn a_new_node_without_a_password_cannot_be_changed_before_it_knows_the_users() {
     cluster.connect(new).check("CONFIG GET requirepass", r#"["requirepass", ""]"#);
     let warnings = || cluster.output().matches("set cluster-secret").count();
     cluster.wait("both nodes warn of their cluster port", || warnings() == 2);
-}
-
-/// Upgrades the server in place, and waits for the new program.
-fn upgrade(server: &Server) {
-    let starts = || server.output().matches("ready to serve").count();
-    wait_until("the server has started", || starts() > 0);
-    let before = starts();
-    server.signal("USR2");
-    wait_until("the upgrade ends", || starts() > before);
-}
-
-#[test]
-fn an_upgrade_keeps_users_and_parameters_that_commands_have_changed() {
-    let server = Server::start(&[]);
-    server.connect().check_all(
-        "CONFIG SET requirepass pw audit-log yes protected-mode no tls-auth-clients optional => OK
-        ACL SETUSER ann on >pw +@all => OK",
-    );
-    upgrade(&server);
-    let mut client = server.connect();
-    client
-        .check_all("PING => -NOAUTH Authentication required.\nAUTH pw => OK\nACL SETUSER default off => OK");
-    upgrade(&server);
-    server.connect().check_all(&format!(
-        r#"AUTH pw => {WRONG_PASSWORD}
-        AUTH ann pw => OK
-        CONFIG GET audit-log => ["audit-log", "yes"]
-        CONFIG GET protected-mode => ["protected-mode", "no"]
-        CONFIG GET tls-auth-clients => ["tls-auth-clients", "optional"]"#
-    ));
-}
-
-#[test]
-fn an_upgrade_applies_the_edits_of_files_and_reports_those_that_undo_a_command() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let config = write(dir.path(), "larder.toml", "requirepass = \"old\"\n");
-    let users = write(dir.path(), "users", "user old on nopass\nuser ann on nopass\n");
-    let server = Server::start(&["--config", &config, "--aclfile", &users, "--hz", "20"]);
-    server.connect().check_all(
-        "AUTH old => OK
-        CONFIG SET hz 30 => OK
-        CONFIG REWRITE => OK
-        CONFIG SET timeout 1000 => OK
-        ACL DELUSER old => 1",
-    );
-    write(dir.path(), "larder.toml", "requirepass = \"new\"\ntimeout = 2000\n");
-    write(dir.path(), "users", "user old on nopass\nuser bob on nopass\n");
-    upgrade(&server);
-    server.connect().check_all(&format!(
-        r#"AUTH old => {WRONG_PASSWORD}
-        AUTH new => OK
-        ACL USERS => ["bob", "default"]
-        CONFIG GET hz => ["hz", "30"]
-        CONFIG GET timeout => ["timeout", "2000"]"#
-    ));
-    let output = server.output();
-    assert!(output.contains("timeout has changed, which undoes its CONFIG SET"), "{output}");
-    assert_eq!(output.matches("which undoes").count(), 1, "{output}");
 }
 
 #[test]

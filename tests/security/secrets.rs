@@ -81,7 +81,7 @@ fn an_overridden_requirepass_is_reported() {
 }
 
 #[test]
-fn the_placeholder_is_refused_outside_loopback() {
+fn a_missing_secret_and_the_placeholder_are_refused_outside_loopback() {
     let flags = [
         "--bind",
         "0.0.0.0",
@@ -92,6 +92,7 @@ fn the_placeholder_is_refused_outside_loopback() {
         "--cluster-secret",
         "change-me",
     ];
+    assert!(refused_start(&flags[..6]).contains("cluster-secret: required"));
     assert!(refused_start(&flags).contains("must have at least 16 characters"));
     let accepted = [&flags[..7], &[SECRET, "--cluster-secret-accepted", "change-me"]].concat();
     assert!(refused_start(&accepted).contains("cluster-secret-accepted: must have at least 16"));

@@ -133,9 +133,7 @@ fn no_text_of_a_server_controls_the_terminal() {
     for tool in ["status", "events", "advise", "top"] {
         lines.extend(["", " --json"].map(|flag| format!("{tool} -p {with_overview}{flag}")));
     }
-    for tool in
-        ["status", "healthcheck", "cluster status", "upgrade", "cli --scan", "redis-cli -a x --bigkeys"]
-    {
+    for tool in ["status", "healthcheck", "cluster status", "cli --scan", "redis-cli -a x --bigkeys"] {
         lines.push(format!("{tool} -p {with_error}"));
     }
     lines.push(format!("cli -p {with_error} PING"));

@@ -31,7 +31,6 @@ fn each_tool_says_that_a_redis_is_not_a_larder() {
         &["top"],
         &["advise"],
         &["events"],
-        &["upgrade"],
         &["import", &file],
         &["export", &file],
         &["cluster", "status"],

@@ -161,7 +161,7 @@ fn a_quoted_rule_stays_one_rule() {
 }
 
 #[test]
-fn keys_survive_a_restart_and_an_upgrade_unless_save_is_empty() {
+fn keys_survive_a_restart_unless_save_is_empty() {
     let dir = TempDir::new().expect("a folder");
     // The harness passes `--save ""` to programs with this name.
     let mut server = start_as_redis(dir.path(), &[]);
@@ -170,8 +170,7 @@ fn keys_survive_a_restart_and_an_upgrade_unless_save_is_empty() {
 
     let mut server = start_as_redis(dir.path(), &["--appendonly yes"]);
     server.connect().check("SET key value", "OK");
-    assert!(larder(&["upgrade", "-p", &server.port()]).status.success(), "{}", server.output());
-    assert_eq!(server.output().matches("maxmemory-policy is not set").count(), 2, "{}", server.output());
+    assert_eq!(server.output().matches("maxmemory-policy is not set").count(), 1, "{}", server.output());
     assert!(server.terminate().success());
     start_as_redis(dir.path(), &["--appendonly yes"]).connect().check("GET key", "\"value\"");
 }

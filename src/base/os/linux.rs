@@ -1,16 +1,15 @@
 //! Linux: numbers from `/proc` and from cgroups v1 and v2, and the system calls that only Linux has.
 
 use std::fs::{File, read_link, read_to_string};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, MemfdFlags, OFlags, fadvise, fcntl_getfl, fcntl_setfl, memfd_create};
+use rustix::fs::{Advice, OFlags, fadvise, fcntl_getfl, fcntl_setfl};
 use rustix::time::ClockId;
 use socket2::Socket;
 
-use crate::file;
 use crate::os::{CpuSeconds, OperatingSystem, count_fds};
 
 /// Values above this mean "no limit": cgroup v1 expresses that as a huge page-rounded number.
@@ -38,10 +37,6 @@ impl OperatingSystem for Linux {
 
     fn physical_bytes(&self) -> Option<u64> {
         field_bytes(&read_to_string("/proc/meminfo").ok()?, "MemTotal:")
-    }
-
-    fn available_bytes(&self) -> Option<u64> {
-        field_bytes(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:")
     }
 
     fn memory_limit_bytes(&self) -> Option<u64> {
@@ -101,20 +96,6 @@ impl OperatingSystem for Linux {
 
     fn set_delivery_timeout(&self, socket: &Socket, limit: Option<Duration>) -> io::Result<()> {
         socket.set_tcp_user_timeout(limit)
-    }
-
-    fn running_program(&self) -> io::Result<&'static Path> {
-        Ok(Path::new("/proc/self/exe"))
-    }
-
-    fn memory_file(&self, name: &str) -> io::Result<File> {
-        Ok(memfd_create(name, MemfdFlags::CLOEXEC)?.into())
-    }
-
-    fn set_process_name(&self, name: &str) {
-        // After a failure the process keeps the name "exe", which matters only to such tools.
-        let _ =
-            file::append(Path::new("/proc/self/comm")).and_then(|mut comm| comm.write_all(name.as_bytes()));
     }
 }
 

@@ -3,8 +3,7 @@
 //! Linux is the system for production. `portable` stands in on macOS, for development. Its code also runs on Linux,
 //! where the tests of this file compare the two.
 //!
-//! macOS lacks three things:
-//! - The upgrade in place. It is refused before anything changes.
+//! macOS lacks two things:
 //! - A time limit for unacknowledged data. A link to a node that has vanished closes later; its lease ends on time.
 //! - jemalloc's background threads. Freed pages return to the system during later allocations, not while the server idles.
 //!
@@ -18,7 +17,6 @@ mod portable;
 
 use std::fs::{File, read_dir};
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
@@ -46,9 +44,6 @@ pub trait OperatingSystem {
 
     /// The memory of the machine.
     fn physical_bytes(&self) -> Option<u64>;
-
-    /// The memory that the machine can still give to processes without swapping.
-    fn available_bytes(&self) -> Option<u64>;
 
     /// The memory limit of the container or service that this process is in.
     fn memory_limit_bytes(&self) -> Option<u64>;
@@ -98,21 +93,6 @@ pub trait OperatingSystem {
     /// # Errors
     /// Those of the system.
     fn set_delivery_timeout(&self, socket: &Socket, limit: Option<Duration>) -> io::Result<()>;
-
-    /// A path that runs this program, even if its file was replaced or deleted.
-    ///
-    /// # Errors
-    /// The system has none, and so no upgrade in place. The text is for the operator.
-    fn running_program(&self) -> io::Result<&'static Path>;
-
-    /// Creates a file in memory, for an upgrade in place. `name` only shows in lists of open files.
-    ///
-    /// # Errors
-    /// Those of the system.
-    fn memory_file(&self, name: &str) -> io::Result<File>;
-
-    /// Sets the name that tools such as `top` show, after a start from [`Self::running_program`].
-    fn set_process_name(&self, name: &str);
 }
 
 /// CPU time of a process.
@@ -130,7 +110,6 @@ fn count_fds(directory: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use std::hint::black_box;
-    use std::io::ErrorKind;
 
     use rustix::time::clock_gettime;
     use socket2::{Domain, Socket, Type};
@@ -146,7 +125,6 @@ mod tests {
             let physical_bytes = system.physical_bytes().expect("the size of the memory");
             assert!((HELD_BYTES..physical_bytes).contains(&system.resident_bytes()));
             assert!((HELD_BYTES..physical_bytes).contains(&system.anonymous_bytes()));
-            assert!(system.available_bytes().is_some_and(|bytes| (1..physical_bytes).contains(&bytes)));
             assert!((3..system.max_fds()).contains(&system.open_fds()));
             assert!(clock_gettime(system.boot_clock()).tv_sec > 0);
         }
@@ -166,11 +144,8 @@ mod tests {
     }
 
     #[test]
-    fn the_portable_system_skips_hints_and_refuses_upgrades() {
+    fn the_portable_system_skips_hints() {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
         assert!(Portable.set_delivery_timeout(&socket, None).is_ok());
-        let refusal = Portable.running_program().expect_err("no upgrade");
-        assert!(refusal.to_string().contains("needs Linux"), "{refusal}");
-        assert!(Portable.memory_file("keys").is_err_and(|error| error.kind() == ErrorKind::Unsupported));
     }
 }

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -42,10 +41,6 @@ impl OperatingSystem for Portable {
         Some(with_memory().total_memory()).filter(|bytes| *bytes > 0)
     }
 
-    fn available_bytes(&self) -> Option<u64> {
-        Some(with_memory().available_memory()).filter(|bytes| *bytes > 0)
-    }
-
     fn memory_limit_bytes(&self) -> Option<u64> {
         None
     }
@@ -81,16 +76,6 @@ impl OperatingSystem for Portable {
     fn set_delivery_timeout(&self, _: &Socket, _: Option<Duration>) -> io::Result<()> {
         Ok(())
     }
-
-    fn running_program(&self) -> io::Result<&'static Path> {
-        Err(no_upgrade())
-    }
-
-    fn memory_file(&self, _: &str) -> io::Result<File> {
-        Err(no_upgrade())
-    }
-
-    fn set_process_name(&self, _: &str) {}
 }
 
 /// [`SYSTEM`] with the present sizes of the memory.
@@ -98,9 +83,4 @@ fn with_memory() -> MutexGuard<'static, System> {
     let mut system = SYSTEM.lock();
     system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
     system
-}
-
-fn no_upgrade() -> io::Error {
-    let text = "an upgrade in place needs Linux; restart the server instead, with --dir to keep its keys";
-    io::Error::new(io::ErrorKind::Unsupported, text)
 }

@@ -6,14 +6,12 @@
 //! - `source`: a primary that an import follows
 //! - `verify`: compares the keys at the end of an import
 //! - `export`: `larder export`, one file of a whole cluster
-//! - `upgrade`: `larder upgrade`
 
 pub(crate) mod estimate;
 mod export;
 mod import;
 mod origin;
 mod source;
-mod upgrade;
 mod verify;
 
 use std::path::PathBuf;
@@ -39,7 +37,6 @@ pub(crate) enum Transfer {
     ImportFile(PathBuf),
     ImportLive(LiveImport),
     Export(ExportArgs),
-    Upgrade { force: bool },
 }
 
 /// The arguments of an import from a running server.
@@ -106,13 +103,11 @@ impl Transfer {
     /// One line for the user.
     pub(crate) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
         let server = &ServerTarget { timeout: STEP_TIMEOUT, ..server.clone() };
-        let text = match self {
-            Self::ImportFile(path) => return import::from_file(path, server, report),
-            Self::ImportLive(import) => return import.run(server, report),
-            Self::Export(args) => export::run(server, args, report)?,
-            Self::Upgrade { force } => upgrade::run(server, *force, report)?,
-        };
-        Ok(Output::success(text))
+        match self {
+            Self::ImportFile(path) => import::from_file(path, server, report),
+            Self::ImportLive(import) => import.run(server, report),
+            Self::Export(args) => export::run(server, args, report).map(Output::success),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Forecast of a step that removes a node: whether the last step is complete, and whether this one would lose keys or
 //! the quorum.
 //!
-//! [`Situation::forecast`] is the only judge. Drains, upgrades and recoveries ask it before they begin. `larder cluster
+//! [`Situation::forecast`] is the only judge. Drains and recoveries ask it before they begin. `larder cluster
 //! wait`, `/readyz` and the status ask it whether a rollout may go on.
 //!
 //! - `room`: the keys that will not fit into the other nodes
@@ -40,12 +40,8 @@ pub enum Step {
     Proceed(Option<NodeId>),
     /// Stops any one node, as a rollout does next.
     StopAny,
-    /// A node stops, and returns with its keys and its vote.
-    Restart(NodeId),
     /// A node gives its slots and its vote to the others, and leaves.
     Drain(NodeId),
-    /// A node is gone with its keys and its vote.
-    Discard(NodeId),
     /// The cluster goes on without the nodes that cannot be reached.
     Recover,
 }
@@ -116,9 +112,7 @@ impl Situation<'_> {
                 Some(Obstacle::harm("no other node can serve the keys"))
             }
             Step::StopAny => self.unfinished_work(None).or_else(|| self.harm_of_any_stop()),
-            Step::Restart(id) => self.harm_of_restart(self.table.member(id)?),
             Step::Drain(id) => self.harm_of_drain(self.table.member(id)?),
-            Step::Discard(id) => self.harm_of_discard(self.table.member(id)?),
             Step::Recover => {
                 let lost = self.table.slots_where(|range| !self.holders(range).any(|any| self.is_up(any)));
                 (!lost.is_empty()).then(|| Obstacle::harm(self.describe_loss(&lost)))
@@ -196,16 +190,8 @@ impl Situation<'_> {
                 let reason = "without replicas, the slots of a node are not served while it restarts";
                 return Some(Obstacle::harm(reason));
             }
-            self.harm_of_restart(member)
+            self.loss_of_quorum(member, &self.next_voters(|_| true, Some(member.id)))
         })
-    }
-
-    fn harm_of_restart(&self, member: &Member) -> Option<Obstacle> {
-        // A restart loses nothing, so it does no harm if no other node serves.
-        if !self.has_quorum() || self.is_alone(member) {
-            return None;
-        }
-        self.loss_of_quorum(member, &self.next_voters(|_| true, Some(member.id)))
     }
 
     fn harm_of_drain(&self, member: &Member) -> Option<Obstacle> {
@@ -217,6 +203,7 @@ impl Situation<'_> {
         shortfall.or_else(|| self.loss_of_quorum(member, &self.next_voters(stays, Some(member.id))))
     }
 
+    /// The harm if a member is gone with its keys and its vote.
     fn harm_of_discard(&self, member: &Member) -> Option<Obstacle> {
         let has_only_copy = |range: &SlotRange| {
             self.holders(range).any(|holder| holder.id == member.id)

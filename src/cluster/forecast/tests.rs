@@ -56,7 +56,6 @@ fn a_replacement_is_complete_when_the_new_node_votes() {
         assert!(awaited(Situation { unable_to_vote: &voters[3..], ..complete.clone() }).is_some());
         assert_eq!(awaited(complete), None);
     }
-    refuses(&seen(&table, &voters[..3]), Step::Restart(id(1)), "1 of 2 voters would be left");
 }
 
 #[test]
@@ -68,29 +67,31 @@ fn a_node_that_is_away_keeps_the_others_from_restarting() {
     let situation = seen(&table, &voters);
     assert_eq!(situation.forecast(Step::Proceed(None)), None);
     refuses(&situation, Step::StopAny, "node-0 is down");
-    refuses(&situation, Step::Restart(id(1)), "1 of 3 voters");
-    refuses(&situation, Step::Discard(id(1)), "1 of 3 voters");
     assert_eq!(situation.forecast(Step::Drain(id(0))), None);
     assert_eq!(situation.forecast(Step::Drain(id(1))), None, "two members have one voter");
-    let without_quorum = Situation { unreachable: vec![id(2)], ..situation };
-    assert_eq!(without_quorum.forecast(Step::Restart(id(1))), None);
 }
 
 #[test]
 fn the_only_voter_of_two_nodes_may_stop() {
     let table = replicated(2, 1);
     let voters = [id(0)];
-    for step in [Step::StopAny, Step::Restart(id(0)), Step::Drain(id(0))] {
+    for step in [Step::StopAny, Step::Drain(id(0))] {
         assert_eq!(seen(&table, &voters).forecast(step), None);
     }
-    refuses(&seen(&table, &voters), Step::Discard(id(0)), "0 of 1 voters");
 }
 
 #[test]
-fn the_last_node_can_only_restart() {
+fn the_only_voter_needs_a_successor_that_can_vote() {
+    let table = replicated(2, 1);
+    let voters = [id(0)];
+    let situation = Situation { unable_to_vote: &[id(1)], ..seen(&table, &voters) };
+    refuses(&situation, Step::Drain(id(0)), "voters would be left");
+}
+
+#[test]
+fn the_last_node_cannot_drain() {
     let table = new_cluster(1, 1);
     let voters = [id(0)];
-    assert_eq!(seen(&table, &voters).forecast(Step::Restart(id(0))), None);
     refuses(&seen(&table, &voters), Step::Drain(id(0)), "the users and rules");
     refuses(&seen(&table, &voters), Step::StopAny, "no other node");
 }

@@ -5,7 +5,7 @@
 //! - `rules`: the language of ACL SETUSER
 //! - `revocation`: whether a change of a user takes permissions away
 //! - `lacking`: the commands that rules for Redis name, and that Larder does not have
-//! - `sources`: users from `aclfile`, from the slot table, and from the program before an upgrade
+//! - `sources`: users from `aclfile` and from the slot table
 //! - `protection`: refuses a start without the password that a setting asks for
 //! - `check`: decides whether a session may run a request
 //! - `login`: the check of a password, and the user of a new connection

@@ -1,4 +1,4 @@
-//! Users from `aclfile` or `user`, from `requirepass`, from the slot table, and from the program before an upgrade.
+//! Users from `aclfile` or `user`, from `requirepass`, and from the slot table.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -39,43 +39,6 @@ impl AgreedUsers {
     /// The version of a table's users. It has the generation, because a recovery may use a version again.
     pub fn version_in(table: &SlotTable) -> TableVersion {
         TableVersion { generation: table.generation, version: table.settings_of(USERS).version }
-    }
-}
-
-/// The local users of a program, for the one that replaces it in an upgrade.
-#[derive(Serialize, Deserialize)]
-pub struct LocalUsers {
-    current: UserRules,
-    /// See [`UserSources::configured`].
-    configured: UserRules,
-    requirepass: String,
-}
-
-impl LocalUsers {
-    pub fn of(hub: &Hub) -> Self {
-        let requirepass = hub.config.load().requirepass.expose().to_owned();
-        hub.security.users.read(|users| Self {
-            current: rules_of(&users.local),
-            configured: users.configured.clone(),
-            requirepass,
-        })
-    }
-
-    /// Takes over these users, and then the changes that their sources have had since. Call it after [`load`].
-    pub fn restore(self, hub: &Hub) {
-        let config = hub.config.load();
-        let password = config.requirepass.expose();
-        change(hub, NO_CALLER, |users| {
-            let mut loaded = std::mem::take(&mut users.local);
-            loaded.retain(|name, _| users.configured.contains_key(name));
-            users.local =
-                self.current.iter().map(|(name, text)| (name.clone(), parse_user(name, text))).collect();
-            users.configured = self.configured;
-            if password != self.requirepass && !loaded.contains_key(DEFAULT_USER) {
-                replace_default_password(users, password);
-            }
-            merge(users, &loaded, password);
-        });
     }
 }
 
@@ -136,7 +99,7 @@ pub fn parse_file(text: &str, initial: InitialChannels) -> Result<UserMap, (usiz
     Ok(users)
 }
 
-/// Parses rules that another program has written. A later release may know more commands, and the user must not get
+/// Parses rules that another node has written. A later release may know more commands, and the user must not get
 /// more permissions than intended. So invalid rules give a disabled user.
 fn parse_user(name: &str, text: &str) -> Arc<User> {
     let user = match rules::parse(name, text, InitialChannels::None) {
@@ -272,15 +235,13 @@ pub(crate) fn mark_saved(hub: &Hub, saved: UserRules) {
 
 /// Replaces the passwords of the local default user after a change of `requirepass`.
 pub fn set_default_password(hub: &Hub, password: &str) {
-    change(hub, NO_CALLER, |users| replace_default_password(users, password));
+    change(hub, NO_CALLER, |users| {
+        if let Some(user) = users.local.get_mut(DEFAULT_USER) {
+            *user = Arc::new(User::clone(user).with_password(password));
+        }
+    });
     warn_if_requirepass_is_overridden(hub);
     warn_if_old_password_remains(hub);
-}
-
-fn replace_default_password(users: &mut UserSources, password: &str) {
-    if let Some(user) = users.local.get_mut(DEFAULT_USER) {
-        *user = Arc::new(User::clone(user).with_password(password));
-    }
 }
 
 /// Warns if a change of `requirepass` has not revoked the earlier passwords for good.

@@ -6,7 +6,7 @@
 //! - [`info`], [`memory`], [`latency`], [`slowlog`], [`monitor`], [`overview`]: statistics and diagnosis
 //! - [`introspect`]: COMMAND, and HELP for all containers
 //! - [`server`], [`flush`], [`shutdown`]: the server as a whole
-//! - [`persistence`]: snapshots, upgrades, and replication with Redis
+//! - [`persistence`]: snapshots, and replication with Redis
 //! - [`debug`]: commands for tests
 //! - [`unsupported`]: commands of Redis that only return an error
 

@@ -29,18 +29,15 @@ pub fn path(config: &Config) -> Option<PathBuf> {
     (!config.dir.is_empty()).then(|| Path::new(&config.dir).join(RULES_FILE))
 }
 
-/// Installs the rules of an earlier process: `inherited` after an upgrade in place, or else those in `dir`.
+/// Installs the rules that an earlier process has left in `dir`.
 ///
 /// # Errors
 /// The rules cannot be read or are invalid.
-pub fn load(hub: &Hub, inherited: Option<String>) -> anyhow::Result<()> {
-    let rules = match (inherited, path(&hub.config.load())) {
-        (Some(text), _) => definition::parse_lines(&text).context("cannot take over the prefix rules")?,
-        (None, Some(path)) => read(&path).with_context(|| {
-            format!("cannot load {}; correct it, or remove it and repeat PREFIX SET", path.display())
-        })?,
-        (None, None) => return Ok(()),
-    };
+pub fn load(hub: &Hub) -> anyhow::Result<()> {
+    let Some(path) = path(&hub.config.load()) else { return Ok(()) };
+    let rules = read(&path).with_context(|| {
+        format!("cannot load {}; correct it, or remove it and repeat PREFIX SET", path.display())
+    })?;
     replace(hub, CommandRules { rules, agreed_version: None });
     Ok(())
 }

@@ -6,15 +6,12 @@ use std::os::unix::fs::MetadataExt;
 use rustix::fs::statvfs;
 
 use crate::Hub;
-use crate::cluster::{NodeState, NodeStatus, node_memory};
+use crate::cluster::{NodeStatus, node_memory};
 use crate::mailboxes::persistence::Ending;
 use larder_cluster::forecast::{KeyCount, Obstacle, Situation, Step};
 use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::{Member, MembershipState, SlotTable};
+use larder_cluster::slot_table::{MembershipState, SlotTable};
 use larder_config::redis::Dialect;
-
-const DRAIN_UNFINISHED: &str = "the drain has not finished, so the node keeps its keys and goes on; check the other nodes \
-    and cluster-drain-timeout, or use UPGRADE FORCE";
 
 impl NodeStatus {
     /// The members of a table that this node does not hear.
@@ -52,56 +49,17 @@ impl Hub {
         Situation { sizes: &sizes, ..status.situation(&view.table) }.forecast(step)
     }
 
-    /// The step that the end of this process is for its cluster. It `saves` its keys or not, in memory or else in `dir`.
-    pub fn step_of_shutdown(&self, saves: bool, is_in_memory: bool) -> Step {
-        let config = self.config.load();
+    /// Whether the requested shutdown is a restart for the cluster: the node saves its keys, and its slots may wait for it.
+    /// Otherwise it drains.
+    pub fn returns_after_shutdown(&self) -> bool {
         let view = self.cluster.router.view();
         let id = view.node_id;
-        let is_draining = |own: &Member| own.state == MembershipState::Draining;
-        let can_return = saves
-            && view.table.member(id).is_some_and(|own| !is_draining(own))
-            && (is_in_memory || self.has_room_for_snapshot());
+        let can_return = self.keeps_keys_at_shutdown()
+            && view.table.member(id).is_some_and(|own| own.state != MembershipState::Draining)
+            && self.has_room_for_snapshot();
+
         // Without a successor, a drain ends with all slots in the snapshot, too.
-        if can_return && (config.cluster_restart_grace > 0 || !view.table.has_successor_for(id)) {
-            Step::Restart(id)
-        } else if config.cluster_drain_timeout > 0 {
-            Step::Drain(id)
-        } else {
-            Step::Discard(id)
-        }
-    }
-
-    /// Aborts an upgrade whose drain has ended too early, unless it is forced. A signal cannot be refused in this way,
-    /// because its sender would kill the process.
-    pub fn cancel_upgrade_that_loses_keys(&self) {
-        let view = self.cluster.router.view();
-        let may_cancel = |ending| matches!(ending, Ending::Upgrade { is_forced: false, .. });
-        let ending = self.persistence.status().ending;
-        if !may_cancel(ending)
-            || self.keeps_keys_at_shutdown()
-            || view.table.owned_slots(view.node_id).is_empty()
-            || self.forecast(Step::Discard(view.node_id)).is_none()
-        {
-            return;
-        }
-        let mut status = self.persistence.status();
-        // A signal may have changed the ending since.
-        if may_cancel(status.ending) && self.shutdown_signal.abort() {
-            status.ending = Ending::Configured;
-            status.upgrade = Some(Err(DRAIN_UNFINISHED.to_owned()));
-            drop(status);
-            tracing::warn!("no upgrade: {DRAIN_UNFINISHED}");
-        }
-    }
-
-    /// The reason why a rollout must still wait for this cluster node: it does not serve, or its start is not complete.
-    pub fn reason_to_wait(&self) -> Option<String> {
-        let status = self.cluster.status();
-        match status.state(self.cluster.router.is_leased(self.clock.boot_ns())) {
-            (NodeState::Serving, _) => status.awaited.map(|awaited| awaited.to_string()),
-            (state, "") => Some(state.name().to_owned()),
-            (state, reason) => Some(format!("{}: {reason}", state.name())),
-        }
+        can_return && (self.config.load().cluster_restart_grace > 0 || !view.table.has_successor_for(id))
     }
 
     /// The free space on the disk of `dir`; `None` if the system cannot tell, as without `dir`.
@@ -115,7 +73,6 @@ impl Hub {
     pub fn ends_with_rdb_file(&self) -> bool {
         let ending = self.persistence.status().ending;
         match ending {
-            Ending::Upgrade { .. } => false,
             Ending::Save if !self.cluster.is_enabled() => true,
             // A whole flash tier takes long, so it is written only where Redis would save: with save points.
             _ if self.keyspace.has_flash() && self.config.load().save.0.is_empty() => false,

@@ -60,15 +60,10 @@ pub struct Persistence {
 pub struct PersistenceStatus {
     pub load: LoadStatus,
     pub save: SaveStatus,
-    /// Whether a requested shutdown saves the keys, does not save them, or upgrades the program.
+    /// Whether a requested shutdown saves the keys.
     pub ending: Ending,
     /// Keys in the snapshot of the shutdown so far; `None` until it begins.
     pub final_saved_keys: Option<u64>,
-    pub requested_upgrade: Option<UpgradeRequest>,
-    /// The plan for the last requested upgrade, or the reason why it was refused.
-    pub upgrade: Option<Result<String, String>>,
-    /// An upgrade has started this program.
-    pub is_upgraded: bool,
     /// Clients that get a snapshot over their connection, or are about to.
     pub receivers: Vec<Arc<SnapshotReceiver>>,
     /// Unix ms at which a replica last left before it had loaded a snapshot for Redis 7.4.
@@ -140,7 +135,7 @@ pub struct SaveStatus {
     pub is_flushed: bool,
 }
 
-/// The last steps of a shutdown.
+/// Whether a shutdown ends with a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ending {
     /// As `save-on-shutdown` says.
@@ -148,18 +143,6 @@ pub enum Ending {
     Configured,
     Save,
     NoSave,
-    /// The program is replaced. The keys go through memory, or else through `dir`.
-    Upgrade {
-        through_memory: bool,
-        is_forced: bool,
-    },
-}
-
-/// A request for an upgrade in place.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct UpgradeRequest {
-    /// It may cost the cluster keys or its quorum.
-    pub is_forced: bool,
 }
 
 /// A client that has sent SYNC or PSYNC.
@@ -220,9 +203,7 @@ impl Hub {
     pub fn keeps_keys_at_shutdown(&self) -> bool {
         let config = self.config.load();
         let is_wanted = match self.persistence.status().ending {
-            // A node without `dir` restarts as a new one, which cannot use the keys.
-            Ending::Upgrade { through_memory: true, .. } if !self.cluster.is_enabled() => return true,
-            Ending::Upgrade { .. } | Ending::Save => true,
+            Ending::Save => true,
             Ending::Configured => config.save_on_shutdown,
             Ending::NoSave => false,
         };
@@ -356,14 +337,6 @@ impl Persistence {
         save.saved_keys = 0;
         self.notify();
         Some(save.successes + save.failures + 1)
-    }
-
-    /// Requests an upgrade in place. [`PersistenceStatus::upgrade`] will have the result of its checks.
-    pub fn request_upgrade(&self, request: UpgradeRequest) {
-        let mut status = self.status();
-        status.requested_upgrade = Some(request);
-        status.upgrade = None;
-        self.notify();
     }
 
     /// Begins to replicate the server at this host and port, or ends the replication.

@@ -20,7 +20,6 @@ use larder_base::limits::DEMOTION_TIMEOUT_MS;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{ChangeError, Member, MembershipState, NewAbsence, TableChange};
 use larder_hub::cluster::AdminError;
-use larder_hub::mailboxes::persistence::Ending;
 
 /// Maximum time between two checks whether this node has to leave.
 const CHECK_MS: u64 = 1_000;
@@ -64,7 +63,6 @@ pub(crate) async fn shut_down(node: &Arc<Node>, state: MembershipState) {
         _ = departed.wait_for(|departed| *departed) => return,
         state = hand_over(node, state, deadline_ms) => state,
     };
-    hub.cancel_upgrade_that_loses_keys();
     // The absence must not be recorded while this process can serve again.
     if hub.shutdown_signal.forbid_abort() {
         stop_as_member(node, state).await;
@@ -100,7 +98,7 @@ async fn hand_over(node: &Arc<Node>, mut state: MembershipState, deadline_ms: u6
 /// If all nodes drained, the last ones would have to hold all keys. A restart copies no slot, so the wait evicts no key.
 async fn must_drain_instead(node: &Node, deadline_ms: u64) -> bool {
     let wait_ms = node.hub().config.load().cluster_drain_after * 1_000;
-    if wait_ms == 0 || matches!(node.hub().persistence.status().ending, Ending::Upgrade { .. }) {
+    if wait_ms == 0 {
         return false;
     }
     let until_ms = deadline_ms.saturating_sub(STOP_MS).min(node.now_ms() + wait_ms);

@@ -1,6 +1,6 @@
 //! Progress of a snapshot: a node that saves or loads tells the others, so that its slots go on waiting for it (R13).
 //!
-//! No cluster node runs in a process that loads, or that saves for an upgrade. So the reports have connections of their
+//! No cluster node runs in a process that loads. So the reports have connections of their
 //! own, in the name of the process whose keys the snapshot has.
 
 use std::collections::BTreeSet;

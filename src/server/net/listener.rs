@@ -67,19 +67,6 @@ impl BoundListener {
     pub(crate) fn tls_address(&self) -> Option<SocketAddr> {
         if let Self::Tls(_, local) = self { Some(*local) } else { None }
     }
-
-    /// A second descriptor of a TCP listener.
-    pub(crate) fn duplicate(&self) -> Option<std::net::TcpListener> {
-        match self {
-            Self::Tcp(listener, _)
-            | Self::Tls(listener, _)
-            | Self::Gateway(listener, _)
-            | Self::Sentinel(listener)
-            | Self::External(listener, _)
-            | Self::Admin(listener) => listener.try_clone().ok(),
-            Self::Unix(..) => None,
-        }
-    }
 }
 
 /// File of a unix socket. Dropping it removes the file, unless another server has replaced it.
@@ -100,83 +87,49 @@ impl Drop for SocketFile {
 
 /// Binds all configured addresses. Port 0 means none if there is a unix socket or a TLS port, and otherwise any free
 /// port. An error is a single line with address and reason.
-/// The `inherited` sockets of an earlier process stand in for new ones.
-pub fn bind(
-    config: &Config,
-    mut inherited: Vec<std::net::TcpListener>,
-) -> anyhow::Result<Vec<BoundListener>> {
+pub(crate) fn bind(config: &Config) -> anyhow::Result<Vec<BoundListener>> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
     if config.port != 0 || config.unixsocket.is_empty() && config.tls_port == 0 {
         for &address in &config.bind {
-            bound.extend(inherit_or_bind(&mut inherited, address, config.port, backlog)?);
+            bound.extend(bind_one(address, config.port, backlog)?);
         }
     }
     if !config.unixsocket.is_empty() {
         bound.push(bind_unix(Path::new(&config.unixsocket), config.unixsocketperm.0, backlog)?);
     }
-    bind_optional_ports(config, &mut inherited, &mut bound)?;
+    bind_optional_ports(config, &mut bound)?;
     if bound.is_empty() {
         bail!("nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`");
     }
     Ok(bound)
 }
 
-fn inherit_or_bind(
-    inherited: &mut Vec<std::net::TcpListener>,
-    address: BindAddress,
-    port: u16,
-    backlog: i32,
-) -> anyhow::Result<Option<BoundListener>> {
-    let fits = |local: &SocketAddr| local.ip() == address.ip && (port == 0 || local.port() == port);
-    let addresses = inherited.iter().map(|listener| listener.local_addr().ok().filter(fits));
-    match addresses.enumerate().find_map(|(at, local)| Some((at, local?))) {
-        Some((at, local)) => Ok(Some(BoundListener::Tcp(inherited.remove(at), local))),
-        None => {
-            // A socket of the earlier program for all addresses conflicts with one for a single address, and vice versa.
-            let conflicts = |local: SocketAddr| {
-                let is_any = local.ip().is_unspecified() || address.ip.is_unspecified();
-                local.port() == port && local.is_ipv4() == address.ip.is_ipv4() && is_any
-            };
-            inherited.retain(|listener| !listener.local_addr().is_ok_and(conflicts));
-            bind_one(address, port, backlog)
-        }
-    }
-}
-
 /// Binds the ports for TLS, for the gateway, for Sentinel clients and for external clients, if configured, at each address.
 /// The port for operators is on loopback only.
-fn bind_optional_ports(
-    config: &Config,
-    inherited: &mut Vec<std::net::TcpListener>,
-    bound: &mut Vec<BoundListener>,
-) -> anyhow::Result<()> {
+fn bind_optional_ports(config: &Config, bound: &mut Vec<BoundListener>) -> anyhow::Result<()> {
     for &address in &config.bind {
-        if let Some((listener, local)) = bind_optional_port(inherited, address, config.tls_port, config)? {
+        if let Some((listener, local)) = bind_optional_port(address, config.tls_port, config)? {
             bound.push(BoundListener::Tls(listener, local));
         }
-        if let Some((listener, local)) = bind_optional_port(inherited, address, config.gateway_port, config)?
-        {
+        if let Some((listener, local)) = bind_optional_port(address, config.gateway_port, config)? {
             bound.push(BoundListener::Gateway(listener, local));
         }
-        if let Some((listener, _)) = bind_optional_port(inherited, address, config.sentinel_port, config)? {
+        if let Some((listener, _)) = bind_optional_port(address, config.sentinel_port, config)? {
             bound.push(BoundListener::Sentinel(listener));
         }
-        if let Some((listener, local)) =
-            bind_optional_port(inherited, address, config.cluster_external_port, config)?
-        {
+        if let Some((listener, local)) = bind_optional_port(address, config.cluster_external_port, config)? {
             bound.push(BoundListener::External(listener, local));
         }
     }
     let loopback = BindAddress { ip: Ipv4Addr::LOCALHOST.into(), optional: false };
-    let admin = bind_optional_port(inherited, loopback, config.admin_port, config)?;
+    let admin = bind_optional_port(loopback, config.admin_port, config)?;
     bound.extend(admin.map(|(listener, _)| BoundListener::Admin(listener)));
     Ok(())
 }
 
 /// Binds an additional port; `None` for port 0.
 fn bind_optional_port(
-    inherited: &mut Vec<std::net::TcpListener>,
     address: BindAddress,
     port: u16,
     config: &Config,
@@ -184,7 +137,7 @@ fn bind_optional_port(
     if port == 0 {
         return Ok(None);
     }
-    match inherit_or_bind(inherited, address, port, config.tcp_backlog as i32)? {
+    match bind_one(address, port, config.tcp_backlog as i32)? {
         Some(BoundListener::Tcp(listener, local)) => Ok(Some((listener, local))),
         _ => Ok(None),
     }
@@ -200,7 +153,7 @@ pub(crate) fn rebind(addresses: &[SocketAddr], config: &Config) -> anyhow::Resul
     if !config.unixsocket.is_empty() {
         bound.push(bind_unix(Path::new(&config.unixsocket), config.unixsocketperm.0, backlog)?);
     }
-    bind_optional_ports(config, &mut Vec::new(), &mut bound)?;
+    bind_optional_ports(config, &mut bound)?;
     Ok(bound)
 }
 

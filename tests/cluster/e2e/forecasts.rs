@@ -75,20 +75,18 @@ fn a_replacement_is_complete_only_when_the_new_node_votes() {
 }
 
 #[test]
-fn the_only_node_without_a_directory_is_upgraded_only_by_force() {
+fn the_only_node_is_not_drained_even_by_force() {
     let cluster = Cluster::start(1, &[]);
     cluster.wait_ok();
     fill(&cluster, 100, 5);
     let mut client = cluster.connect(0);
     client.check("ACL SETUSER ann on >password", "OK");
-    refused(&cluster, 0, &["upgrade"], &["100 keys would be lost", "users and rules", "or use --force"]);
     refused(&cluster, 0, &["cluster", "drain", "--force", &cluster.id(0)], &["no other node can take"]);
     client.check_all("DBSIZE => 100\nAUTH ann password => OK");
-    succeeds(&cluster, 0, &["upgrade", "--force"]);
 }
 
 #[test]
-fn a_full_node_without_a_directory_is_not_upgraded() {
+fn a_full_node_is_not_drained() {
     let cluster = Cluster::start(3, &["--maxmemory", "16mb", "--cluster-replicas", "0"]);
     cluster.wait_ok();
     fill(&cluster, 6_000, 10_000);
@@ -96,7 +94,6 @@ fn a_full_node_without_a_directory_is_not_upgraded() {
         cluster.info(0, "cluster_drain_free_bytes").parse().is_ok_and(|bytes: u64| bytes < 2 << 20)
     });
     let mut client = cluster.connect(0);
-    refused(&cluster, 0, &["upgrade"], &["about ", "will not fit", "or use --force"]);
     let drain = client.line("CLUSTER DRAIN").to_string();
     assert!(drain.contains("will not fit") && drain.ends_with(" FORCE"), "{drain}");
     overview_when(&mut client, "no node may stop", |seen| {
@@ -106,35 +103,7 @@ fn a_full_node_without_a_directory_is_not_upgraded() {
 }
 
 #[test]
-fn an_upgrade_succeeds_only_with_a_complete_drain_and_a_ready_node() {
-    let cluster = Cluster::start(2, &[METRICS, &["--cluster-replicas", "0"]].concat());
-    cluster.wait_ok();
-    fill(&cluster, 300, 5);
-    let assert_all_keys = || {
-        let mut client = cluster.client();
-        let found: i64 =
-            (0..300).map(|number| client.cmd(&["EXISTS", &format!("key:{number}")]).integer()).sum();
-        assert_eq!(found, 300, "{}", cluster.output());
-    };
-    let node = cluster.leader();
-    cluster.connect(node).check("CONFIG SET cluster-drain-timeout 1", "OK");
-    cluster.signal(1 - node, "STOP");
-    // The drain begins and is cancelled, unless gossip has reported the pause by then.
-    refused(&cluster, node, &["upgrade"], &["no upgrade: ", "or use --force"]);
-    cluster.signal(1 - node, "CONT");
-    cluster.wait("the drain is cancelled", || readiness(&cluster, node) == "ready\n");
-    cluster.wait_ok();
-    assert_all_keys();
-
-    cluster.connect(node).check("CONFIG SET cluster-drain-timeout 60", "OK");
-    succeeds(&cluster, node, &["upgrade"]);
-    assert_eq!(readiness(&cluster, node), "ready\n");
-    cluster.wait_ok();
-    assert_all_keys();
-}
-
-#[test]
-fn a_node_that_is_away_is_not_forgotten_with_its_keys_and_keeps_its_vote() {
+fn a_node_that_is_away_is_not_forgotten_with_its_keys() {
     let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "3600"];
     let mut cluster = Cluster::start(3, &flags);
     cluster.wait_ok();
@@ -145,7 +114,6 @@ fn a_node_that_is_away_is_not_forgotten_with_its_keys_and_keeps_its_vote() {
     assert_eq!(cluster.stop(away), Some(0));
     cluster.wait("the node is absent", || cluster.present_count(other) == 2);
     refused(&cluster, other, &["cluster", "drain", &id], &["would be lost; start the node again"]);
-    refused(&cluster, other, &["upgrade"], &["1 of 3 voters would be left"]);
     succeeds(&cluster, other, &["cluster", "drain", "--force", &id]);
     cluster.wait_ok();
 }

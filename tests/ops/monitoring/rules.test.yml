@@ -323,7 +323,7 @@ tests:
         eval_time: 60m
         exp_samples:
           - {labels: '{alertname="LarderMigrationStuck"}', value: 1}
-  - name: an upgrade in place, a roll and a crash cause seven elections in ten minutes
+  - name: two rolls and a crash cause seven elections in ten minutes
     interval: 1m
     input_series:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}

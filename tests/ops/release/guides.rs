@@ -126,7 +126,7 @@ fn systemd_runs_a_server_and_a_cluster() {
     for host in &hosts {
         let process = property(host, "MainPID");
         assert_contains(&run(host, &upgrade), &["still the old program", "3 nodes serve all slots"]);
-        assert_eq!(property(host, "MainPID"), process);
+        assert_ne!(property(host, "MainPID"), process);
     }
     run(first, &limits);
     assert_eq!(property(first, "MemoryMax"), "2147483648\n");

@@ -23,7 +23,6 @@ use larder::peer::rpc::abridged;
 use larder::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use larder::peer::transport::frame::{HEADER_BYTES, LinkClass, PeerHello, Reassembler, fragments};
 use larder::peer::transport::noise::{self, ClusterSecret, OPENING_BYTES, Secrets};
-use larder::persistence::upgrade::Settings;
 use larder::raft::{RaftMessage, RaftReply, StoredState};
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
@@ -89,7 +88,6 @@ fn the_contents_of_files_are_frozen() {
     check_postcard::<PersistedState>("file-promise");
     check_postcard::<AgreedUsers>("file-users");
     check_postcard::<SavedNode>("file-snapshot-node");
-    check_postcard::<Settings>("upgrade-settings");
 }
 
 /// An opening has a new random key each time, so only its acceptance counts. That covers the greeting, the derivation of the

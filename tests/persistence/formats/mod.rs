@@ -14,7 +14,7 @@
 //! messages   messages between nodes and the contents of small files: one on each line, with its meaning
 //! variants   makes a value for each variant of a type that serde encodes
 //! transfers  records, changesets and checksums of replication and migration
-//! files      the directories of a server and of a cluster, and the hand-over of an upgrade in place
+//! files      the directories of a server and of a cluster
 //! released   compares the samples with those of the last release tag
 //! ```
 

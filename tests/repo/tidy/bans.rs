@@ -124,7 +124,6 @@ const BANS: &[Ban] = &[
             "src/peer/rpc/abridged.rs",
             "src/peer/rpc/message.rs",
             "src/peer/transport/frame.rs",
-            "src/persistence/upgrade.rs",
         ],
         instead: "an encoded type needs samples in tests/persistence/formats, and then an exception here",
     },

@@ -32,7 +32,6 @@ const LEFT_OUT: &[&str] = &[
     "multi",
     "monitor",
     "shutdown",
-    "upgrade",
     "sync",
     "psync",
     "replicaof",

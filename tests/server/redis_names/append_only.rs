@@ -130,7 +130,7 @@ fn touch_log(installation: &Installation) {
 }
 
 #[test]
-fn a_newer_file_ends_no_upgrade_and_no_start_with_the_same_keys() {
+fn a_newer_file_ends_no_start_with_the_same_keys() {
     if !tool::is_installed("redis-server", &["--version"]) {
         return;
     }
@@ -141,9 +141,6 @@ fn a_newer_file_ends_no_upgrade_and_no_start_with_the_same_keys() {
     touch_log(&installation);
     let mut server = installation.start("redis-server");
     server.connect().check_all("INCR counter => 2\nSAVE => OK");
-    let upgraded = installation.run("larder upgrade", &["-p", &server.port()]);
-    assert!(upgraded.status.success(), "{}", upgraded.all());
-    server.connect().check("GET counter", "\"2\"");
     assert!(server.terminate().success());
     // Redis would overwrite the newer keys.
     let why = installation.refusal("redis-server");

@@ -201,15 +201,6 @@ fn pytest_redis_works_with_its_defaults() {
 }
 
 #[test]
-fn an_upgrade_learns_in_time_that_a_node_on_all_addresses_needs_a_secret() {
-    let installation = Installation::new();
-    let line = "redis-server --cluster-enabled yes --print-formats";
-    let refused = installation.run(line, &[]);
-    assert!(!refused.status.success() && refused.stderr.contains("`bind 127.0.0.1`"), "{}", refused.all());
-    assert!(installation.run(line, &["--bind", "127.0.0.1"]).status.success());
-}
-
-#[test]
 fn the_client_ignores_mistakes_in_the_variables_of_the_server() {
     let installation = Installation::new();
     let server = installation.start("redis-server");

@@ -44,17 +44,6 @@ with start("--requirepass", "hush") as server:
     finally:
         server.kill()
 
-# An upgrade may replace the addresses, as from a release that had another default.
-configuration = pathlib.Path(sys.argv[1]).with_name("redis.conf")
-configuration.write_text("bind 127.0.0.1\nrequirepass hush\n")
-with start(configuration) as server:
-    try:
-        configuration.write_text("requirepass hush\n")
-        subprocess.run([sys.argv[1], "upgrade", "--config", configuration], check=True)
-        assert reply_from_outside(b"AUTH hush\r\n") == "+OK\n"
-    finally:
-        server.kill()
-
 server = start()
 assert listening_ports() == {6379}
 assert reply_from_outside(b"").startswith("-DENIED")

@@ -11,9 +11,9 @@ use larder_hub::mailboxes::persistence::{ImportPhase, PrimaryLink, Restriction};
 pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let now_ms = context.cx.now_ms;
-    let (load, save, upgrade, is_upgraded) = {
+    let (load, save) = {
         let status = hub.persistence.status();
-        (status.load, status.save.clone(), status.upgrade.clone(), status.is_upgraded)
+        (status.load, status.save.clone())
     };
     let is_loading = hub.persistence.has(Restriction::Loading);
     let seconds = |(from_ms, to_ms): (u64, u64)| (to_ms.saturating_sub(from_ms) / 1000) as i64;
@@ -54,17 +54,6 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     text.field("rdb_last_load_sections_damaged", load.damaged_sections);
     if let Some(reason) = save.error {
         text.field("rdb_last_bgsave_error", one_line(&reason));
-    }
-    match upgrade {
-        Some(Ok(plan)) => text.field("upgrade_plan", one_line(&plan)),
-        Some(Err(reason)) => text.field("upgrade_error", one_line(&reason)),
-        None => {}
-    }
-    if is_upgraded
-        && hub.cluster.is_enabled()
-        && let Some(reason) = hub.reason_to_wait()
-    {
-        text.field("upgrade_not_ready", one_line(&reason));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Commands for snapshots and for replication with Redis. They leave requests in `hub::persistence`.
 //!
-//! - [`save`]: SAVE, BGSAVE, LASTSAVE and UPGRADE
+//! - [`save`]: SAVE, BGSAVE and LASTSAVE
 //! - [`replication`]: REPLICAOF, ROLE, and SYNC, PSYNC and REPLCONF for a Redis that replicates this server
 
 pub(crate) mod replication;

@@ -1,11 +1,11 @@
-//! SAVE, BGSAVE, LASTSAVE and UPGRADE. Another thread does the work, so SAVE delays only its own client.
+//! SAVE, BGSAVE and LASTSAVE. Another thread does the work, so SAVE delays only its own client.
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Spec, category};
 use larder_hub::Hub;
-use larder_hub::mailboxes::persistence::{Restriction, SavePace, UpgradeRequest};
+use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -42,16 +42,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the Unix time of the last successful snapshot, or of the server's start.")
         .reply(Schema::Integer)
-        .finish(),
-    Spec::new("upgrade", upgrade)
-        .arity(-1)
-        .flags(ADMIN | NOSCRIPT | NO_MULTI)
-        .group(CommandGroup::Server)
-        .since("1.0.0")
-        .complexity("O(1).")
-        .summary("Replaces the running program by the one that is installed now, and keeps the keys. Only in Larder.")
-        .args(&[Arg::flag("force", "FORCE").optional()])
-        .reply(Schema::Simple)
         .finish(),
 ];
 
@@ -104,18 +94,5 @@ fn bgsave(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn lastsave(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.reply.integer(last_save_seconds(cx.hub) as i64);
-    Ok(())
-}
-
-/// `upgrade_status` in INFO gets the result of the checks.
-fn upgrade(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if args.len() > 2 || args.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"force")) {
-        return Err(Error::Syntax);
-    }
-    if cx.hub.persistence.has(Restriction::Loading) {
-        return Err(Error::Loading);
-    }
-    cx.hub.persistence.request_upgrade(UpgradeRequest { is_forced: args.len() == 2 });
-    cx.reply.simple("Upgrade requested");
     Ok(())
 }

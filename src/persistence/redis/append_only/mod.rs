@@ -9,10 +9,10 @@
 
 mod contents;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{env, fs};
 
 use anyhow::{anyhow, bail, ensure};
 use tracing::info;
@@ -22,7 +22,6 @@ use larder_base::clock::Clock;
 use larder_base::file;
 use larder_config::Config;
 use larder_config::choices::EvictionPolicy;
-use larder_config::environment::UPGRADE_VARIABLE;
 use larder_config::redis::disk::AppendOnly;
 use larder_hub::Hub;
 use larder_rdb::item::Item;
@@ -106,10 +105,6 @@ pub fn check_keys(
 
 impl Files {
     fn find(names: &AppendOnly, config: &Config) -> Option<Self> {
-        // An upgrade has its keys from the earlier program, and a refusal would lose them.
-        if env::var_os(UPGRADE_VARIABLE).is_some() {
-            return None;
-        }
         let snapshot = crate::load::latest_path(config)?;
         // Without `appendonly yes`, only outdated keys would do harm. A cluster node loads no snapshot of a Redis.
         if names.request.is_none() && (config.is_clustered() || !snapshot.exists()) {

@@ -134,13 +134,15 @@ fn scans_go_on_after_a_restart_of_a_node_that_keeps_its_slots() {
 }
 
 #[test]
-fn scans_go_on_after_the_upgrade_of_a_single_server() {
-    let server = Server::start(&[]);
+fn scans_go_on_after_a_restart_of_a_single_server() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let flags = ["--dir", dir.path().to_str().expect("UTF-8")];
+    let mut server = Server::start(&flags);
     let mut client = server.connect();
     let mut scans = Scan::prepare(&mut |words| client.cmd(words), "a");
     begin(&mut scans, &mut |words| client.cmd(words));
-    server.signal("USR2");
-    wait_until("the upgrade ends", || server.output().matches("ready to serve").count() == 2);
+    assert!(server.terminate().success());
+    let server = Server::start(&flags);
     let mut client = server.connect();
     wait_until("the keys are loaded", || !client.line("PING").is_error());
     finish(&mut scans, &mut |words| client.cmd(words));

@@ -109,19 +109,13 @@ fn the_crash_of_the_leader_costs_only_writes_in_flight() {
 
 /// Without replicas, the slots of the node have no owner until it has loaded its snapshot.
 #[test]
-fn a_restart_and_an_upgrade_cost_only_writes_in_flight() {
+fn a_restart_costs_only_writes_in_flight() {
     let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "600"];
     let (mut cluster, victim) = start_with_victim(false, &flags);
     interrupt_under_load(&mut cluster, victim, |cluster| {
         assert_eq!(cluster.stop(victim), Some(0), "{}", cluster.output());
         cluster.run(victim, 3);
         cluster.wait_ok();
-    });
-    // The next clients count from zero.
-    connect(&cluster, victim).check("FLUSHALL", "OK");
-    interrupt_under_load(&mut cluster, victim, |cluster| {
-        let upgrade = larder(cluster.address(victim), &["upgrade"]);
-        assert!(upgrade.status.success(), "{}\n{}", upgrade.all(), cluster.output());
     });
 }
 

@@ -10,6 +10,7 @@ mod departed;
 mod failover;
 mod field_expiry;
 mod fills;
+mod interrupted;
 mod limits;
 mod order;
 mod replica_reads;
