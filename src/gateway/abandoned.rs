@@ -118,8 +118,8 @@ pub(crate) struct AbandonedWrites {
 }
 
 impl AbandonedWrites {
-    /// Adds a write of these keys, or drops it if there is no room.
-    pub(crate) fn add(&self, slot: Slot, mut write: AbandonedWrite, keys: &[Vec<u8>], now_ms: u64) {
+    /// Adds a write of these keys. Returns false if there is no room, and the write is dropped.
+    pub(crate) fn add(&self, slot: Slot, mut write: AbandonedWrite, keys: &[Vec<u8>], now_ms: u64) -> bool {
         let queues = &mut *self.queues.borrow_mut();
         if queues.bytes + write.memory_bytes() > GATEWAY_ABANDONED_BYTES / 2 {
             write.evict(keys);
@@ -129,13 +129,17 @@ impl AbandonedWrites {
             queues.bytes += write.memory_bytes();
             queues.by_slot.entry(slot).or_default().push_back(write);
             self.has_new.notify_one();
-        } else if now_ms >= queues.next_warning_ms {
+            return true;
+        }
+
+        if now_ms >= queues.next_warning_ms {
             queues.next_warning_ms = now_ms + WARNING_PERIOD_MS;
             warn!(
                 "clients have abandoned more invalidations than the gateway can keep: it drops the rest, whose keys may \
                  keep their old values; let clients read their replies before they disconnect, or raise their timeout"
             );
         }
+        false
     }
 }
 

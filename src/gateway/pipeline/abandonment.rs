@@ -27,6 +27,8 @@ use larder_store::write_order::{Wait, WriteKind};
 #[derive(Default)]
 struct Abandonment {
     has_dropped_write: bool,
+    /// An invalidation has found no room.
+    has_overflowed: bool,
     /// The keys of the overwrites that go on.
     overwritten: HashSet<Vec<u8>>,
 }
@@ -88,7 +90,8 @@ impl Pipeline {
                     abandonment.add(context, part, stamp);
                 }
             }
-            None
+            // The rest may be millions of requests, which would stall the worker only to be dropped.
+            abandonment.has_overflowed.then_some(())
         });
     }
 }
@@ -139,7 +142,8 @@ impl Abandonment {
         if self.has_dropped_write {
             write.evict(&keys);
         }
-        context.upstreams.abandoned.add(slot, write, &keys, context.worker.state.mono_ms());
+        self.has_overflowed |=
+            !context.upstreams.abandoned.add(slot, write, &keys, context.worker.state.mono_ms());
     }
 
     /// The keys that would have a wrong value without this part.
