@@ -385,7 +385,7 @@ fn the_status_shows_the_progress_of_a_restart() {
     let hub = larder::app::build(Arc::new(ConfigStore::new(config.clone(), None)));
     hub.persistence.begin_load(1_000, hub.clock.wall_ms());
     hub.persistence.status().load.loaded_bytes = 250;
-    let server = Server::start(Arc::clone(&hub), &config, Vec::new()).expect("a server");
+    let server = Server::start(Arc::clone(&hub), &config).expect("a server");
     for text in [status(0), status(2)] {
         assert!(text.contains("is loading the snapshot: 25 %, about ") && text.contains(" s left"), "{text}");
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use larder::base::rng::Rng;
 
-use crate::data::{assert_equal, contents, fill_strings, info, larder, pipeline, start_loaded};
+use crate::data::{assert_equal, contents, fill_strings, info, pipeline, start_loaded};
 use crate::snapshots::directory;
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;

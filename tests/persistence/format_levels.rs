@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
 use crate::support::writers::{PORTS, is_ready};
 

@@ -533,7 +533,7 @@ mod tests {
     }
 
     fn bind_new(config: &Config) -> Result<Vec<BoundListener>, String> {
-        bind(config, Vec::new()).map_err(|error| format!("{error:#}"))
+        bind(config).map_err(|error| format!("{error:#}"))
     }
 
     #[test]

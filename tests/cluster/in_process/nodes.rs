@@ -254,7 +254,7 @@ fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
         state: NodeState::Discovering,
         ..NodeStatus::default()
     });
-    let server = Server::start(Arc::clone(&hub), &hub.config.load(), Vec::new())?;
+    let server = Server::start(Arc::clone(&hub), &hub.config.load())?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     Ok(Node { id: id(number), hub, address, server: Some(server) })
 }

@@ -415,7 +415,7 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
         gateway: plan.has_gateway.then(|| Gateway::start(&hub)),
     });
     // Unlike a real process, this one leaves the file in place. The next one must notice that it is outdated.
-    let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load(), None)?)?;
+    let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load())?)?;
     let settings = NodeConfig { saved: restored.map(|restored| restored.node), ..settings };
     // All threads are the simulation's one, but the nodes divide their work for one to four.
     let threads = NodeThreads::new(vec![Handle::current(); 1 + plan.number % 4]);

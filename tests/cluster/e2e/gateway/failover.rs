@@ -6,7 +6,6 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Cluster, LONG_HOLD, connect, gateway, key_of, list, start};
-use crate::health::larder;
 use crate::support::client::{Client, encode};
 use crate::support::cluster::SHORT_TIMEOUT;
 use crate::support::server::{SetOnDrop, steady};
