@@ -1,13 +1,11 @@
 //! Composes the server from the other crates and runs it.
 //!
 //! - [`cluster`]: starts the cluster node, and keeps its files in `dir`
-//! - `flash`: opens the flash tier
 //! - `security`: loads users and certificates, and reloads them
 //! - `systemd`: tells systemd when the server is ready, and what it waits for
 #![warn(unreachable_pub)]
 
 mod cluster;
-mod flash;
 mod security;
 mod systemd;
 
@@ -73,7 +71,6 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     warn_of_maxmemory(&store.load());
     let hub = build(store);
     let config = hub.config.load();
-    flash::open(&hub, &config)?;
     rule_sources::load(&hub)?;
     let reload = security::start(&hub)?;
     // The request fails if one is pending, or if there is nothing to reload.
@@ -83,10 +80,6 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     };
     shutdown::handle_signals(&hub, on_hangup).context("cannot install signal handlers")?;
     let snapshot = restart::find_snapshot(&hub, &config)?;
-    if snapshot.is_none() {
-        // No load holds back the first writes, so the tier must be ready for them.
-        hub.keyspace.start_flash();
-    }
     hub.persistence.set_primary(config.replicaof.0.clone());
     // This measures the empty server, before a snapshot or a client adds keys.
     hub.check_memory();

@@ -67,7 +67,7 @@ pub struct Budget {
     /// The size of the data above which a client's write evicts. It differs from the limit only while there is an excess, here
     /// or at a replica.
     pub level: i64,
-    /// Keys, copies, the replication backlog, dictionaries and the buffers of the flash tier.
+    /// Keys, copies, the replication backlog and dictionaries.
     pub data: i64,
     /// The part of the data that only other nodes may evict.
     pub copies: i64,
@@ -235,11 +235,6 @@ impl Budget {
         let taken = self.data + self.turn + heap + (self.clients - self.margin() / 2).max(0);
         // A result that is larger than the limit could never stay.
         (self.ceiling() - taken).min(self.limit).max(self.allowance() - earlier).max(0)
-    }
-
-    /// The bytes that clients may add while the flash tier has yet to write the values that they displace.
-    pub fn room_ahead_of_disk(&self) -> i64 {
-        (self.level + self.overdraft() / 2).min(self.data_max()) - self.data
     }
 
     /// The level after a load or a new copy has added `wanted`, so that clients' writes do not evict for it.

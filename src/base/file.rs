@@ -68,33 +68,6 @@ pub fn append(path: &Path) -> io::Result<File> {
     options(flags).create(true).append(true).open(path)
 }
 
-/// The result of [`open_or_create`].
-#[derive(Debug)]
-pub struct Opened {
-    pub file: File,
-    /// Whether the call has created the file.
-    pub is_new: bool,
-}
-
-/// Opens a file of this user for reading and writing, and creates it if it is missing. An existing one keeps its contents.
-///
-/// # Errors
-/// Those of the system, or the path is a link, another kind of file, or a file of another user.
-pub fn open_or_create(path: &Path) -> io::Result<Opened> {
-    let mut both_ways = options(OFlags::NOFOLLOW | OFlags::NOCTTY);
-    both_ways.read(true).write(true);
-    match both_ways.clone().create_new(true).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        created => return created.map(|file| Opened { file, is_new: true }),
-    }
-    let file = both_ways.open(path)?;
-    let metadata = file.metadata()?;
-    if !metadata.is_file() || metadata.uid() != geteuid().as_raw() {
-        return Err(io::Error::other("it is not a regular file of this user"));
-    }
-    Ok(Opened { file, is_new: false })
-}
-
 /// Creates a directory and its missing parents. Existing ones, such as mounted volumes, keep their mode.
 ///
 /// # Errors

@@ -23,7 +23,6 @@ use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::growth;
-use crate::dispatch::locks::cold_values;
 use crate::dispatch::locks::write_order;
 use crate::dispatch::route;
 use crate::dispatch::{locks, run};
@@ -190,12 +189,6 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     locks::recheck_ownership(cx, changes_all_keys)?;
     for (command, args) in &transaction.queue {
         write_order::check_late(cx, command.spec, &args.as_args())?;
-    }
-    if cx.worker.has_flash {
-        cold_values::fetch_for_transaction(
-            cx,
-            transaction.queue.iter().map(|(command, args)| (*command, args.as_args())),
-        )?;
     }
     run_commands(cx, transaction)
 }

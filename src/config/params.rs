@@ -243,16 +243,6 @@ parameters! {
         /// Bytes per second of a background snapshot, so that clients do not notice it; 0 for no limit.
         save_max_rate: u64 = Param::memory("save-max-rate", 0, SIZE_MAX, "100mb").mutable();
     }
-    "Flash tier" {
-        /// Size of a file that keeps long values which would be evicted; 0 for none. It is experimental, and needs a single server with a local SSD.
-        flash_size: u64 = Param::memory("flash-size", 0, SIZE_MAX, "0");
-        /// Directory of that file; empty for `dir`.
-        flash_dir: String = Param::typed("flash-dir", "");
-        /// Bytes that may be written to that file in a day, which bounds the disk's wear; 0 for twice `flash-size`, but at least 10 GB.
-        flash_daily_writes: u64 = Param::memory("flash-daily-writes", 0, SIZE_MAX, "0").mutable();
-        /// For tests of the flash tier: each command spills the strings of its keys.
-        debug_spill_all: bool = Param::typed("debug-spill-all", "no").unlisted();
-    }
     "Replication from Redis" {
         /// Host and port of a Redis or Valkey that a single server replicates from its start; empty for none.
         replicaof: HostAndPort = Param::typed("replicaof", "").alias(&["slaveof"]).many();

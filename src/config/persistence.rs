@@ -1,18 +1,11 @@
-//! Value types of the parameters for snapshots and for replication from Redis; the file and the budget of the flash tier.
+//! Value types of the parameters for snapshots and for replication from Redis.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use crate::Config;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::Value;
-
-/// Name of the flash tier's file.
-const FLASH_FILE: &str = "larder.flash";
-/// The default budget is this many times the size of the file. With one, values that were never read could not fill it.
-const DAILY_FILLINGS: u64 = 2;
-/// It is at least this. So much wears out no SSD, and a small file is filled many times a day.
-const DAILY_BYTES_MIN: u64 = 10 << 30;
 
 /// A name without a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -102,33 +95,5 @@ impl Config {
     /// The file that a stop writes for the next process; `None` without `dir`.
     pub fn restart_path(&self) -> Option<PathBuf> {
         Some(larder_base::file::with_suffix(&self.snapshot_path()?, ".restart"))
-    }
-
-    /// The file of the flash tier; `None` without a tier.
-    pub fn flash_path(&self) -> Option<PathBuf> {
-        let dir = if self.flash_dir.is_empty() { &self.dir } else { &self.flash_dir };
-        (self.flash_size != 0 && !dir.is_empty()).then(|| Path::new(dir).join(FLASH_FILE))
-    }
-
-    /// The bytes that the flash tier may write in a day.
-    pub fn flash_daily_bytes(&self) -> u64 {
-        match self.flash_daily_writes {
-            0 => self.flash_size.saturating_mul(DAILY_FILLINGS).max(DAILY_BYTES_MIN),
-            bytes => bytes,
-        }
-    }
-
-    /// The reason why this server cannot have the flash tier that it asks for, if it cannot.
-    pub(super) fn flash_mistake(&self) -> Option<&'static str> {
-        if self.flash_size == 0 {
-            None
-        } else if self.is_clustered() {
-            Some(
-                "flash-size: the flash tier is for single servers, but cluster-enabled or cluster-seeds makes this a \
-                 cluster node; remove flash-size, or run a single server",
-            )
-        } else {
-            self.flash_path().is_none().then_some("flash-size: requires dir or flash-dir, for its file")
-        }
     }
 }

@@ -289,8 +289,6 @@ fn check(config: &Config) -> Result<(), SettingError> {
         "replicaof: a cluster node cannot replicate another server; use `larder import`"
     } else if !config.user.0.is_empty() && !config.aclfile.is_empty() {
         "user: cannot be combined with aclfile; move the users into that file"
-    } else if let Some(mistake) = config.flash_mistake() {
-        mistake
     } else if config.tls_cluster && config.tls_port == 0 {
         "tls-cluster: requires tls-port"
     } else if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {

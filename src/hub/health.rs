@@ -5,7 +5,6 @@ use crate::cluster::NodeState;
 use larder_cluster::forecast::SPREAD_OVER_ZONES;
 use larder_cluster::health::{self, Health, HealthStatus, Observations};
 use larder_config::choices::EvictionPolicy;
-use larder_store::flash::Trouble;
 
 impl Hub {
     /// The worst problem of this process and of its cluster, if it has one. The caller may hold shard locks.
@@ -95,17 +94,6 @@ impl Hub {
                 format!("the last snapshot of {subject} failed"),
                 "its log has the cause; check the space and the permissions of dir, then run BGSAVE",
             );
-        }
-        if let Some(trouble) = self.keyspace.flash_stats().and_then(|stats| stats.disk.trouble) {
-            let (state, next_step) = match trouble {
-                Trouble::Slow => ("does not answer, so its values are misses".to_owned(), "check the disk"),
-                Trouble::Failing(error) => (format!("has errors ({error})"), "check the disk"),
-                Trouble::Spent => (
-                    "has spent its daily writes, so new values are evicted".to_owned(),
-                    "raise flash-daily-writes if the disk can bear it",
-                ),
-            };
-            return degraded(format!("the flash disk of {subject} {state}"), next_step);
         }
         degraded(self.persistence.replication_failure()?, "run REPLICAOF again")
     }

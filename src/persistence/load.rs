@@ -3,12 +3,11 @@
 //! Larder's own files are verified section by section. Those of other programs have one checksum, so they are read
 //! twice: no key of a damaged one can be trusted. A load never fails. Its summary names all keys that it left out.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
@@ -25,17 +24,15 @@ use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::LoadStatus;
 use larder_hub::memory::allocator;
-use larder_rdb::item::{self, Format, FormatError, HEADER_BYTES, Item, KeyRecord};
+use larder_rdb::item::{Format, FormatError, HEADER_BYTES, Item, KeyRecord};
 use larder_rdb::reader::{Batch, BatchReader, ReadError};
 use larder_rdb::restart::compressed_value;
 use larder_rdb::section::{self, Section, SectionReader, Trailer};
 use larder_rdb::skipped::SkippedKeys;
 use larder_resp::args::OwnedArgs;
-use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
 use larder_store::compression::snapshot::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::db::put::NewValue;
-use larder_store::flash::restart::{CHECKPOINT_FIELD, StubLoader};
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, RdbReader, kind};
 
@@ -95,7 +92,6 @@ struct Loader<'a> {
     parts: Mutex<Option<(Parts<'a>, u64)>>,
     order: Mutex<LoadOrder>,
     loaded: Mutex<Loaded>,
-    stubs: StubLoader,
     dictionaries: Dictionaries,
 }
 
@@ -123,7 +119,6 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     };
     let is_own = matches!(parts, Parts::Own(_));
     let mut loaded = Loaded::default();
-    let mut stubs = StubLoader::default();
     let mut dictionaries = Dictionaries::default();
     let head = if is_own { read_head(file, bytes) } else { Vec::new() };
     if hub.cluster.is_enabled() {
@@ -134,15 +129,12 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
             other => return Loaded { is_outdated: true, unknown_level: other.err(), ..loaded },
         }
     }
-    // The checkpoint of the flash tier and the dictionaries must come before any key.
+    // The dictionaries must come before any key.
     for (name, value) in &head {
         if name == DICTIONARY_FIELD.as_bytes() {
             dictionaries.add(value, Some(&hub.keyspace));
-        } else {
-            stubs.add_field(&hub.keyspace, name, value);
         }
     }
-    hub.keyspace.start_flash();
     let loader = Loader {
         hub,
         thresholds: thresholds(&config),
@@ -150,7 +142,6 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         parts: Mutex::new(Some((parts, 0))),
         order: Mutex::new(LoadOrder { logged_ms: hub.clock.wall_ms(), ..LoadOrder::default() }),
         loaded: Mutex::new(loaded),
-        stubs,
         dictionaries,
     };
     thread::scope(|scope| {
@@ -214,14 +205,6 @@ pub(crate) fn latest_path(config: &Config) -> Option<PathBuf> {
         Some(is_original && is_older)
     };
     Some(if !restart_path.exists() || is_outdated() == Some(true) { rdb_path } else { restart_path })
-}
-
-/// Whether a restart file was written with a flash tier that has changed since.
-pub(crate) fn has_void_stubs(hub: &Hub, path: &Path) -> bool {
-    let Ok(file) = larder_base::file::open(path) else { return false };
-    let head = read_head(&file, file.metadata().map_or(0, |metadata| metadata.len()));
-    hub.keyspace.has_flash()
-        && field(&head, CHECKPOINT_FIELD).is_some_and(|checkpoint| !hub.keyspace.can_resume_flash(checkpoint))
 }
 
 fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
@@ -324,19 +307,13 @@ impl Loader<'_> {
             skip("no room within maxmemory", refused);
         };
         for item in batch.items() {
-            let (item, is_stub) = match item {
-                Ok((db, Item::Aux(name, Cow::Borrowed(record)))) if *name == *COLD_KEY_FIELD => {
-                    (item::parse(record, Format::OWN).map(|(key, _)| (db, key)), true)
-                }
-                item => (item, false),
-            };
             match item {
                 Ok((db, Item::Key(_))) if db >= self.databases => skip(&format!("database {db}"), 1),
                 Ok((_, Item::Key(key))) if key.meta.has_expired(now_ms) => {
                     counts.expired_keys += 1;
                 }
                 Ok((db, Item::Key(key))) => {
-                    let key = match self.decode(db as usize, key, is_stub) {
+                    let key = match self.decode(db as usize, key) {
                         Ok(key) => key,
                         Err(reason) => {
                             skip(reason, 1);
@@ -372,23 +349,9 @@ impl Loader<'_> {
     }
 
     /// The error is the reason why the key is skipped.
-    fn decode<'k>(
-        &'k self,
-        db: usize,
-        key: KeyRecord<'k>,
-        is_stub: bool,
-    ) -> Result<LoadedKey<'k>, &'static str> {
+    fn decode<'k>(&'k self, db: usize, key: KeyRecord<'k>) -> Result<LoadedKey<'k>, &'static str> {
         let invalid = |_| "invalid value";
         let value = match key.kind {
-            kind::STRING if is_stub => {
-                let stub = RdbReader::new(key.body).string().map_err(invalid)?;
-                NewValue::Cold(Box::new(self.stubs.value(
-                    &self.hub.keyspace,
-                    &self.dictionaries,
-                    &key.name,
-                    &stub,
-                )?))
-            }
             kind::COMPRESSED => NewValue::Compressed(
                 compressed_value(&key, &self.dictionaries).ok_or("compressed without their dictionary")?,
             ),

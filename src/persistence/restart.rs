@@ -112,7 +112,7 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             )
         })?;
     }
-    let Some(path) = choose_file(hub, config) else { return Ok(None) };
+    let Some(path) = choose_file(config) else { return Ok(None) };
     let file = match open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -128,18 +128,10 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
 }
 
 /// The file in `dir` that this start loads. The log says why, if that is the RDB file although there is a restart file.
-fn choose_file(hub: &Hub, config: &Config) -> Option<PathBuf> {
+fn choose_file(config: &Config) -> Option<PathBuf> {
     let latest = load::latest_path(config)?;
-    let Some(restart) = config.restart_path().filter(|path| path.exists()) else { return Some(latest) };
-    let name = &config.dbfilename.0;
-    if latest != restart {
-        warn!("{} is not loaded, because {name} has been replaced since", restart.display());
-    } else if let Some(saved) = config.snapshot_path().filter(|path| path.exists())
-        && load::has_void_stubs(hub, &restart)
-    {
-        LoadedFile { path: restart }
-            .keep(&format!("its flash file is missing or was written since, so {name} is loaded instead"));
-        return Some(saved);
+    if let Some(restart) = config.restart_path().filter(|path| path.exists() && *path != latest) {
+        warn!("{} is not loaded, because {} has been replaced since", restart.display(), config.dbfilename.0);
     }
     Some(latest)
 }
@@ -196,7 +188,6 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
 
 /// Serves all keys.
 pub fn end_load(hub: &Hub) {
-    hub.keyspace.start_flash();
     hub.persistence.set(Restriction::Loading, false);
 }
 
@@ -234,8 +225,5 @@ pub fn end(
     }
     wait_for_clients();
     jobs.stop();
-    if saves() && recipient() == Recipient::Successor {
-        hub.keyspace.close_flash();
-    }
     save_file()
 }

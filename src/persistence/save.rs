@@ -10,7 +10,6 @@ use larder_base::clock::thread_cpu_ns;
 use larder_base::cpu_yield::yield_cpu;
 use larder_base::crc64::crc64;
 use larder_base::rng::Rng;
-use larder_base::text::counted;
 use larder_base::version;
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
@@ -20,12 +19,9 @@ use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 use larder_rdb::item::RESTART_HEADER;
 use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;
-use larder_store::capture::cold_keys::ColdKeys;
 use larder_store::capture::records::RecordBuffer;
 use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 use larder_store::compression::snapshot::DICTIONARY_FIELD;
-use larder_store::flash::ReadError;
-use larder_store::value::rdb::Dialect;
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub(crate) const NODE_FIELD: &str = "larder-node";
@@ -64,7 +60,7 @@ pub(crate) struct Saved {
 /// The reader of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Recipient {
-    /// The next process of this server. It gets a *restart file*: the stored bytes with their dictionaries, and the stubs of a closed flash tier.
+    /// The next process of this server. It gets a *restart file*: the stored bytes with their dictionaries.
     Successor,
     /// Any reader of the RDB file in `dir`. It gets the lowest RDB version of Redis that holds the keys.
     Anyone,
@@ -159,9 +155,7 @@ fn restart_fields(hub: &Hub, options: SaveOptions<'_>) -> Vec<(&'static str, Vec
         None => (0..config.databases as usize).map(|db| hub.keyspace.entries(db)).sum(),
     };
     let replaced = config.snapshot_path().and_then(|path| fingerprint(&path)).unwrap_or_default();
-    let mut fields = vec![(KEYS_FIELD, keys.to_string().into_bytes()), (REPLACED_FIELD, replaced)];
-    fields.extend(hub.keyspace.flash_field().map(|(name, value)| (name, value.to_vec())));
-    fields
+    vec![(KEYS_FIELD, keys.to_string().into_bytes()), (REPLACED_FIELD, replaced)]
 }
 
 /// Tells RDB files apart by their first bytes, which have the time, and their last ones, which are the checksum. Unlike the times
@@ -185,13 +179,10 @@ fn write_keys(
     version: Option<RdbVersion>,
     options: SaveOptions<'_>,
 ) -> io::Result<SlotSet> {
-    // Without a dialect, the values on the flash tier stay there.
-    let cold_dialect = (version.is_some() || !hub.keyspace.is_flash_closed()).then(|| walk.dialect());
     let mut slots = SlotSet::default();
     let router = &hub.cluster.router;
     let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
     let mut longest_step_ns = 0;
-    let mut lost_keys = 0;
     loop {
         let now_ms = hub.clock.wall_ms();
         let is_wanted = |slot| {
@@ -215,17 +206,11 @@ fn write_keys(
         match step {
             WalkStep::Done => {
                 hub.persistence.status().save.longest_step_ns = longest_step_ns;
-                if lost_keys > 0 {
-                    let keys = counted(lost_keys, "key");
-                    tracing::warn!("the snapshot lacks {keys} whose values the flash tier has lost");
-                }
                 return Ok(slots);
             }
             WalkStep::Reserved => thread::sleep(WAIT),
             WalkStep::InRecord => writer.records(records)?,
             WalkStep::InSlot | WalkStep::AfterSlot => {
-                // The section may end, and the loader then takes its slots for complete.
-                lost_keys += write_cold_keys(writer, records, cold_dialect)?;
                 writer.complete_records(records, walk.finished_slots())?
             }
         }
@@ -235,28 +220,6 @@ fn write_keys(
             pacer.pause(hub, writer.written_bytes() + records.bytes() as u64);
         }
     }
-}
-
-/// Appends the keys of the last steps whose values are on the flash tier. Returns the number of those that are left out.
-fn write_cold_keys(
-    writer: &mut SnapshotWriter<impl Write>,
-    records: &mut RecordBuffer,
-    dialect: Option<Dialect>,
-) -> io::Result<u64> {
-    let mut keys = ColdKeys::take(records);
-    let mut lost_keys = 0;
-    while let Some(pushed) = match dialect {
-        Some(dialect) => keys.push_value(dialect, records),
-        None => keys.push_stub(records),
-    } {
-        match pushed {
-            Ok(()) => writer.records(records)?,
-            // The values still exist, so a snapshot without them must not replace the last one.
-            Err(error @ ReadError::TimedOut) => return Err(io::Error::other(error)),
-            Err(_) => lost_keys += 1,
-        }
-    }
-    Ok(lost_keys)
 }
 
 /// Keeps a snapshot below `save-max-rate`, and lets workers on the same CPU run between its steps.

@@ -76,8 +76,7 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     let mut is_done = true;
     // Another script may have the script lock or a declared key, or the slot may be about to migrate.
     while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry && !waiter.client.is_killed() {
-        // The connection waits for the disk, so that the scripts of other clients can run meanwhile.
-        if parked.session.awaits_store || slot_has_moved(&worker.hub, &parked) {
+        if slot_has_moved(&worker.hub, &parked) {
             is_done = false;
             break;
         }

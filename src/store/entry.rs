@@ -12,7 +12,6 @@
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
 //! Kind 0 is a compressed string or hash. It is never raw, and sets that bit only because a first byte of 0 marks a free cell.
-//! The [stub](crate::flash::stub) of a value on the disk has that kind, too.
 //!
 //! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at them.
 
@@ -61,7 +60,7 @@ pub enum EntryKind {
     Object = 2,
     /// A packed collection, followed by the number of its encoding.
     Packed = 3,
-    /// A [compressed value](crate::compression::values), or the [stub](crate::flash::stub) of a value on the disk.
+    /// A [compressed value](crate::compression::values).
     Compressed = RAW,
 }
 
@@ -280,11 +279,6 @@ pub fn kind(cell: &[u8]) -> EntryKind {
         3 => EntryKind::Packed,
         _ => EntryKind::Compressed,
     }
-}
-
-/// Changes the meaning of the payload, and clears [`Metadata::raw`].
-pub(crate) fn set_kind(cell: &mut [u8], kind: EntryKind) {
-    cell[0] = cell[0] & !(KIND_MASK | RAW) | kind as u8;
 }
 
 /// The key if the entry holds it. Empty if the object holds it, or if the key is empty.

@@ -11,7 +11,6 @@
 //! KeyScanner    index/scan.rs          KeySampler    index/scan.rs             PurgeStep     index/purge.rs
 //! LogWriter     transfer/changes.rs    EntryEncoder  transfer/encode.rs        CopyRepair    transfer/digest.rs
 //! SlotRole      transfer/slots.rs      FillRegistry  observe/fill_registry.rs  Sweeper       compression/sweep.rs
-//! StubScanner   flash/scan.rs
 //! ```
 //!
 //! The files and folders are:
@@ -35,7 +34,6 @@
 //! value/        the data types: lists, sets, sorted sets, hashes and streams
 //! attributes/   the format of stale window, cache tags and cost of the load
 //! compression/  compressed strings, and the training of their dictionaries
-//! flash/        values on an SSD, whose entries keep a stub
 //! memory/       allocation, defragmentation and maxmemory
 //! expiry/       expirations of keys and hash fields
 //! eviction/     policies and S3-FIFO
@@ -55,7 +53,6 @@ pub mod db;
 pub mod entry;
 pub mod eviction;
 mod expiry;
-pub mod flash;
 pub mod index;
 pub mod key;
 pub mod keyspace;

@@ -11,7 +11,6 @@ use crate::eviction::eras::{Eras, Rank};
 use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::eviction::victims::Evictor;
-use crate::flash::tier::Tier;
 use crate::keyspace::rounds::Quota;
 use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
@@ -74,7 +73,6 @@ pub struct Shard {
     pub(super) unpublished_usage: MemoryUsage,
     pub(super) deletion_burst: DeletionBurst,
     pub(super) compression: ShardCompression,
-    pub(super) flash: Option<Arc<Tier>>,
     /// Empty outside a cluster.
     pub history: WriteHistory,
 }
@@ -116,7 +114,6 @@ impl Shard {
             unpublished_usage: MemoryUsage::default(),
             deletion_burst: DeletionBurst::default(),
             compression: ShardCompression::default(),
-            flash: None,
         }
     }
 
@@ -142,7 +139,6 @@ impl Shard {
         }
         db.eviction.eras = Arc::clone(&self.eras);
         db.compressor.set(&self.compression.setting);
-        db.table.stubs.tier = self.flash.clone();
         self.dbs[index] = Some(db);
         self.pass_rules(index);
     }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use crate::compression::values::{CompressedValue, CompressedValues};
 use crate::entry::{self, EntryKind};
-use crate::flash::stub::{Cold, Stubs, as_stub};
 use crate::memory::object::ObjectTable;
 use crate::value::Value;
 
@@ -19,15 +18,6 @@ pub enum StoredString<'a> {
     /// It can be shared without copying.
     Shared(&'a Bytes),
     Compressed(CompressedValue<'a>),
-    /// It is on the disk. Only its length is known until it is [promoted](crate::db::Db::promote).
-    Cold(Cold<'a>),
-}
-
-/// The bytes of a value that should have been promoted. A release treats it as damaged.
-#[cold]
-pub fn unpromoted<T>() -> Option<T> {
-    debug_assert!(false, "a command reads a value that its row does not declare");
-    None
 }
 
 /// The bytes of a string that a client reads.
@@ -59,17 +49,13 @@ impl<'a> StoredString<'a> {
         cell: &'a [u8],
         objects: &'a ObjectTable,
         compressed_values: &'a CompressedValues,
-        stubs: &'a Stubs,
     ) -> Option<Self> {
         match entry::kind(cell) {
             EntryKind::Inline => Some(Self::Inline(entry::payload(cell))),
-            EntryKind::Compressed => match as_stub(entry::payload(cell)) {
-                Some(payload) => Some(Cold { payload, stubs }).filter(|cold| !cold.is_hash()).map(Self::Cold),
-                None => {
-                    let value = compressed_values.get(entry::payload(cell), objects);
-                    (!value.is_hash).then_some(Self::Compressed(value))
-                }
-            },
+            EntryKind::Compressed => {
+                let value = compressed_values.get(entry::payload(cell), objects);
+                (!value.is_hash).then_some(Self::Compressed(value))
+            }
             EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
                 Value::Str(bytes) => Some(Self::Shared(bytes)),
                 _ => None,
@@ -85,22 +71,19 @@ impl<'a> StoredString<'a> {
             Self::Inline(bytes) => bytes.len(),
             Self::Shared(bytes) => bytes.len(),
             Self::Compressed(compressed) => compressed.plain_bytes(),
-            Self::Cold(cold) => cold.plain_bytes(),
         }
     }
 
-    /// The length of its stored form in memory.
+    /// The length of its stored form.
     #[inline]
     pub(crate) fn stored_bytes(self) -> usize {
         match self {
             Self::Inline(_) | Self::Shared(_) => self.len(),
             Self::Compressed(compressed) => compressed.share().totals.stored_bytes as usize,
-            Self::Cold(_) => 0,
         }
     }
 
     /// The bytes of the string; `None` if it is [damaged](CompressedValue::expand_into).
-    /// It must not be on the disk.
     #[inline]
     pub fn plain(self) -> Option<Cow<'a, [u8]>> {
         match self {
@@ -110,7 +93,6 @@ impl<'a> StoredString<'a> {
                 let mut plain = Vec::new();
                 compressed.expand_into(&mut plain).then_some(Cow::Owned(plain))
             }
-            Self::Cold(_) => unpromoted(),
         }
     }
 
@@ -135,7 +117,6 @@ impl<'a> StoredString<'a> {
                 buffer.clear();
                 compressed.expand_into(buffer).then_some(buffer)
             }
-            Self::Cold(_) => unpromoted(),
         }
     }
 
@@ -143,7 +124,7 @@ impl<'a> StoredString<'a> {
     pub fn to_bytes(self) -> Option<Bytes> {
         match self {
             Self::Shared(bytes) => Some(bytes.clone()),
-            Self::Inline(_) | Self::Compressed(_) | Self::Cold(_) => Some(self.plain()?.into_owned().into()),
+            Self::Inline(_) | Self::Compressed(_) => Some(self.plain()?.into_owned().into()),
         }
     }
 }

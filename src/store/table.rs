@@ -12,13 +12,13 @@ use crate::compression::values::{self, CompressedValue, CompressedValues, Head, 
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::stale;
-use crate::flash::stub::{Cold, Stub, StubShare, Stubs, as_stub};
 use crate::index::{Index, KeyHash};
 use crate::key::{Key, ShardMap};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
 use crate::memory::object::{Object, ObjectTable};
 use crate::stored_string::StoredString;
+use crate::value::hash::Hash;
 use crate::value::{Value, ValueRef, ValueType};
 use larder_base::rng::Rng;
 
@@ -41,7 +41,6 @@ pub(crate) struct EntryTable {
     pub(crate) index: Index,
     pub(crate) objects: ObjectTable,
     pub(crate) compressed_values: CompressedValues,
-    pub(crate) stubs: Stubs,
 }
 
 /// The parts of an entry outside of its cell.
@@ -49,14 +48,13 @@ pub(crate) struct EntryTable {
 pub(crate) struct Belongings {
     pub(crate) object: Option<u32>,
     pub(crate) compressed: Option<Share>,
-    pub(crate) stub: Option<StubShare>,
 }
 
 /// Holds an expanded value while it is read.
 #[derive(Debug, Default)]
 pub struct ValueBuffer {
     string: Vec<u8>,
-    pub(crate) value: Option<Value>,
+    hash: Option<Hash>,
 }
 
 impl EntryTable {
@@ -68,7 +66,6 @@ impl EntryTable {
             arena: Arena::default(),
             objects: ObjectTable::default(),
             compressed_values: CompressedValues::default(),
-            stubs: Stubs::default(),
         }
     }
 
@@ -133,24 +130,14 @@ impl EntryTable {
     /// An entry's string; `None` if the value has another type.
     #[inline(always)]
     pub(crate) fn string(&self, handle: Handle) -> Option<StoredString<'_>> {
-        StoredString::of(self.arena.cell(handle), &self.objects, &self.compressed_values, &self.stubs)
+        StoredString::of(self.arena.cell(handle), &self.objects, &self.compressed_values)
     }
 
-    /// An entry's value if it is on the disk.
-    #[inline]
-    pub(crate) fn cold(&self, handle: Handle) -> Option<Cold<'_>> {
-        let cell = self.arena.cell(handle);
-        if entry::kind(cell) != EntryKind::Compressed {
-            return None;
-        }
-        as_stub(entry::payload(cell)).map(|payload| Cold { payload, stubs: &self.stubs })
-    }
-
-    /// An entry's value if it is compressed, and in memory.
+    /// An entry's value if it is compressed.
     #[inline]
     pub(crate) fn compressed(&self, handle: Handle) -> Option<CompressedValue<'_>> {
         let cell = self.arena.cell(handle);
-        if entry::kind(cell) != EntryKind::Compressed || as_stub(entry::payload(cell)).is_some() {
+        if entry::kind(cell) != EntryKind::Compressed {
             return None;
         }
         Some(self.compressed_values.get(entry::payload(cell), &self.objects))
@@ -190,7 +177,9 @@ impl EntryTable {
             return string.plain_in(&mut buffer.string).map(ValueRef::Str);
         }
         match self.compressed_hash(handle) {
-            Some(compressed) => Some(Value::as_ref(buffer.value.insert(compressed.expand_value()?))),
+            Some(compressed) => {
+                Some(ValueRef::Hash(Hash::as_ref(buffer.hash.insert(compressed.expand_hash()?))))
+            }
             None => self.collection(handle),
         }
     }
@@ -208,17 +197,11 @@ impl EntryTable {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
             EntryKind::Inline | EntryKind::Packed => Belongings::default(),
-            EntryKind::Object => {
-                Belongings { object: Some(entry::object_number(cell)), ..Belongings::default() }
-            }
+            EntryKind::Object => Belongings { object: Some(entry::object_number(cell)), compressed: None },
             EntryKind::Compressed => {
                 let payload = entry::payload(cell);
-                if let Some(stub) = as_stub(payload) {
-                    let stub = Some(Stub::decode(stub).share());
-                    return Belongings { stub, ..Belongings::default() };
-                }
                 let compressed = Some(self.compressed_values.get(payload, &self.objects).share());
-                Belongings { object: values::object_number(payload), compressed, stub: None }
+                Belongings { object: values::object_number(payload), compressed }
             }
         }
     }
@@ -228,9 +211,6 @@ impl EntryTable {
     pub(crate) fn release(&mut self, belongings: Belongings) -> Option<Object> {
         if let Some(share) = belongings.compressed {
             self.compressed_values.remove(share);
-        }
-        if let Some(share) = belongings.stub {
-            self.stubs.remove(share);
         }
         self.objects.remove(belongings.object?)
     }

@@ -1,16 +1,13 @@
 //! Model test: random operations on a shard are compared with a hash map.
 //!
 //! Each run depends only on its seed, which the panicking thread's name contains. `Db::validate` runs every few
-//! operations, so a broken invariant is detected soon after its cause. Some seeds compress every string, and some spill
-//! every string to a flash tier in a temporary file.
+//! operations, so a broken invariant is detected soon after its cause. Some seeds compress every string.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tempfile::TempDir;
-
-use super::db::{Db, ExpiryUpdate, Found, NewString, StoredString};
+use super::db::{Db, ExpiryUpdate, Found, NewString};
 use super::entry;
 use super::index::ScanPosition;
 use super::key::ShardMap;
@@ -22,11 +19,7 @@ use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo::EvictionSlice;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::ActiveExpiry;
-use crate::flash::Options;
-use crate::flash::stub::remembered_record;
 use crate::memory::defrag::Defragmenter;
-use crate::value::Value;
-use larder_base::clock::Clock;
 use larder_base::rng::Rng;
 
 const DBS: u64 = 3;
@@ -44,8 +37,6 @@ const POLICIES: [Policy; 8] = [
 const START_MS: u64 = 1_800_000_000_000;
 /// Length of the longest value that an operation writes.
 const VALUE_BYTES_MAX: u64 = 20_000;
-/// A run spills less than this, so the ring overwrites no record.
-const FLASH_BYTES: u64 = 64 << 20;
 
 type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
@@ -67,28 +58,6 @@ pub(super) fn each_seed(seeds: std::ops::Range<u64>, test: fn(u64)) {
 /// Whether a random test compresses every string: with one seed in three, or with all if `LARDER_TEST_COMPRESS` is set.
 pub(super) fn is_compressed_seed(seed: u64) -> bool {
     seed % 3 == 2 || std::env::var_os("LARDER_TEST_COMPRESS").is_some()
-}
-
-/// Whether the model spills every string: with one seed in four, or with all if `LARDER_TEST_SPILL` is set.
-fn is_spilled_seed(seed: u64) -> bool {
-    seed % 4 == 1 || std::env::var_os("LARDER_TEST_SPILL").is_some()
-}
-
-/// Gives a keyspace a tier that spills every string. Returns the directory of its file.
-fn open_flash(keyspace: &Keyspace) -> TempDir {
-    let folder = TempDir::new().expect("a directory");
-    let options = Options {
-        path: folder.path().join("flash"),
-        size_bytes: FLASH_BYTES,
-        daily_bytes: 0,
-        memory_bytes: 256 << 20,
-        // With a clock that stands still, a slow machine never looks like a stalled disk.
-        clock: Clock::manual(START_MS),
-        bypasses_buffers: true,
-    };
-    keyspace.open_flash(options).expect("a tier");
-    keyspace.start_flash();
-    folder
 }
 
 /// Sometimes changes the dictionary of [`Mode::Always`], and sometimes continues a sweep.
@@ -168,11 +137,11 @@ impl World {
         let db = self.rng.below(DBS) as usize;
         match self.rng.below(100) {
             0..=39 => self.on_key(db, Self::set),
-            40..=54 => self.on_value(db, Self::edit),
+            40..=54 => self.on_key(db, Self::edit),
             55..=59 => self.on_key(db, Self::overwrite),
             60..=66 => self.on_key(db, Self::set_expiry),
             67..=76 => self.on_key(db, Self::remove),
-            77..=86 => self.on_value(db, Self::read),
+            77..=86 => self.on_key(db, Self::read),
             87 => self.now_ms += self.rng.below(4000),
             88 => self.expire(db),
             89..=92 => self.evict(db),
@@ -184,28 +153,10 @@ impl World {
         }
     }
 
-    /// Runs an operation on a random key. With a tier, it meets the stub or the promoted value, and the value is usually spilled after it.
+    /// Runs an operation on a random key.
     fn on_key(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8])) {
-        let promotes = self.keyspace.has_flash() && self.rng.below(2) == 0;
-        self.run(db, operation, promotes);
-    }
-
-    /// As [`Self::on_key`], for an operation that needs the value.
-    fn on_value(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8])) {
-        self.run(db, operation, true);
-    }
-
-    fn run(&mut self, db: usize, operation: fn(&mut Self, usize, &[u8]), promotes: bool) {
         let name = self.key();
-        let key = self.keyspace.shard_map().key(&name);
-        let cold = self.guard().db(db).cold(&key, self.now_ms).map(|cold| cold.detach());
-        if let Some(cold) = cold.filter(|_| promotes) {
-            assert_eq!(self.guard().db(db).promote(&key, &cold.start_read()), Ok(true));
-        }
         operation(self, db, &name);
-        if self.keyspace.has_flash() && self.rng.below(4) != 0 {
-            self.guard().db(db).spill_for_test(&key);
-        }
     }
 
     fn set(&mut self, db: usize, key: &[u8]) {
@@ -268,8 +219,7 @@ impl World {
             *byte ^= 0x55;
         }
         if !held.overwrite(&key_in, found, value, now_ms) {
-            let is_promoted = remembered_record(held.table.arena.cell(held.handle(found)), 0).is_some();
-            let is_compressed = held.expansion_bytes(found).is_some() || is_promoted;
+            let is_compressed = held.expansion_bytes(found).is_some();
             assert!(
                 is_compressed || value.len() + key.len() > 200,
                 "a short string must be overwritten in place"
@@ -335,7 +285,6 @@ impl World {
         let mut guard = keyspace.lock(0);
         let policy = keyspace.policy();
         let before = guard.db(db).entries();
-        let stubs_before = guard.db(db).table.stubs.totals.values;
         // A short victim may need some steps of clearing first. Other databases take no part here.
         let evicted = loop {
             let eras = &guard.eras.clone();
@@ -350,12 +299,7 @@ impl World {
                 eras.report(keyspace.all_shards(), eras.lowest(), next);
             }
         };
-        // A victim loses its key, becomes a stub, or waits for the disk.
-        let spilled = guard.db(db).table.stubs.totals.values.saturating_sub(stubs_before) as usize;
-        assert_eq!(
-            before - guard.db(db).entries() + spilled,
-            usize::from(evicted.is_some_and(|bytes| bytes > 0))
-        );
+        assert_eq!(before - guard.db(db).entries(), usize::from(evicted.is_some()));
         if policy == Policy::NoEviction {
             assert_eq!(evicted, None);
         }
@@ -417,13 +361,7 @@ impl World {
         }
     }
 
-    /// The used memory that belongs to no database.
-    fn shared_bytes(&self) -> u64 {
-        self.keyspace.compression.bytes() + self.keyspace.flash_buffer_bytes()
-    }
-
-    /// Of a string on the disk it compares only the length, unless it `reads_disk`.
-    fn check(&mut self, reads_disk: bool) {
+    fn check(&mut self) {
         let mut guard = self.keyspace.lock(0);
         for (db, model) in self.model.iter().enumerate() {
             let held = guard.db(db);
@@ -437,13 +375,7 @@ impl World {
                     continue;
                 };
                 assert_eq!(held.expires_at_ms(found), *expires_at_ms);
-                match held.string(found).expect("a string") {
-                    StoredString::Cold(cold) if !reads_disk => assert_eq!(cold.plain_bytes(), value.len()),
-                    StoredString::Cold(cold) => {
-                        assert!(matches!(cold.detach().read(), Ok(Value::Str(read)) if read == *value))
-                    }
-                    string => assert_eq!(&*string.plain().expect("a readable string"), &value[..]),
-                }
+                assert_eq!(&*held.plain_string(found).expect("a readable string"), &value[..]);
             }
             assert_eq!(scan_all(held).len(), held.entries());
         }
@@ -453,7 +385,7 @@ impl World {
         let reusable: usize = guard.dbs().map(|(_, db)| db.reusable_bytes()).sum();
         assert_eq!(
             (self.keyspace.used_bytes(), self.keyspace.reusable_bytes()),
-            (used as u64 + self.shared_bytes(), reusable as u64),
+            (used as u64 + self.keyspace.compression.bytes(), reusable as u64),
             "the published memory usage is wrong"
         );
     }
@@ -486,28 +418,23 @@ fn random_operations_match_the_model() {
         if compresses {
             world.keyspace.set_compression(Mode::Always);
         }
-        let _folder = is_spilled_seed(seed).then(|| open_flash(&world.keyspace));
         for step in 0..6_000 {
             world.step();
             if compresses {
                 stir_compression(&world.keyspace, &mut world.rng);
             }
             if step % check_every == 0 {
-                world.check(false);
+                world.check();
             }
         }
-        world.check(true);
-        if let Some(stats) = world.keyspace.flash_stats() {
-            assert!(stats.disk.reads > 100 && stats.disk.buffer_reads == 0, "{stats:?}");
-            assert_eq!((stats.disk.refused_values, stats.unreadable_values), (0, 0));
-        }
+        world.check();
         for db in 0..DBS as usize {
             drop(world.guard().take_db(db));
         }
         let empty = Keyspace::new(world.keyspace.shard_map().clone(), Policy::AllkeysLru, 0, seed, START_MS);
         assert_eq!(
             (world.keyspace.used_bytes(), world.keyspace.reusable_bytes()),
-            (DBS * empty.used_bytes() + world.shared_bytes(), 0),
+            (DBS * empty.used_bytes() + world.keyspace.compression.bytes(), 0),
             "an emptied database keeps only its tables"
         );
     });

@@ -296,7 +296,7 @@ fn expired_and_evicted_keys_are_invalidated() {
     assert_eq!(notices(&mut client), [notice(&["k"])]);
     other.check("SET k v", "OK");
     assert_eq!(notices(&mut client), [notice(&["k"])]);
-    // Clients that have read an evicted key are notified. An edited string is evicted also where others would be spilled.
+    // Clients that have read an evicted key are notified. An edited string is not compressed, so these fill the memory.
     let value = "v".repeat(4000);
     let mut held: HashMap<String, ()> = HashMap::new();
     for number in 0..4_000 {

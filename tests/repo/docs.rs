@@ -43,10 +43,9 @@ const NO_FLAGS: [&str; 3] = ["--force-conflicts", "--keep", "--corpora"];
 /// Names that look like metrics.
 const NO_METRICS: [&str; 1] = ["larder_version"];
 /// Names that look like variables for parameters.
-const NO_PARAMETER_VARIABLES: [&str; 7] = [
+const NO_PARAMETER_VARIABLES: [&str; 6] = [
     "LARDER_",
     "LARDER_TEST_COMPRESS",
-    "LARDER_TEST_SPILL",
     "LARDER_CONFIG",
     "LARDER_CPUS",
     "LARDER_MEMORY",

@@ -40,7 +40,7 @@ fn other_value(param: &Param) -> String {
         "cluster-announce-ip" => "10.0.0.1",
         "cluster-announce-hostname" => "cache-0.cache",
         "cluster-announce-external-host" => "cache.example.net",
-        "dir" | "flash-dir" => "/var/lib/larder",
+        "dir" => "/var/lib/larder",
         "dbfilename" | "masteruser" | "aclfile" | "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
             "other"
         }
@@ -113,8 +113,8 @@ pub fn larder(arguments: &[&str]) -> Output {
 #[test]
 fn every_parameter_works_in_all_sources() {
     let folder = tempfile::tempdir().expect("a folder");
-    // These are valid only with other parameters; tests/security, tests/cluster and flash/ have them.
-    let dependent = ["tls-cluster", "sentinel-port", "min-replicas-to-write", "flash-size"];
+    // These are valid only with other parameters; tests/security and tests/cluster have them.
+    let dependent = ["tls-cluster", "sentinel-port", "min-replicas-to-write"];
     for param in param::effective().filter(|param| !dependent.contains(&param.name)) {
         let other = other_value(param);
         let name = param.name;

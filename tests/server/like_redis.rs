@@ -130,7 +130,6 @@ fn the_disk_gets_what_redis_would_write() {
     for (line, expected) in [
         ("", ["", "", "yes"]),
         ("redis-server", [".", redis_points, "yes"]),
-        ("redis-server --flash-size 1gb", [".", "", "yes"]),
         ("redis-server --save", [".", "", "no"]),
         ("redis-server --save '' --dir /d", ["/d", "", "no"]),
         ("--dir /d --save --save-on-shutdown yes", ["/d", "", "yes"]),

@@ -11,7 +11,6 @@ mod console_modes;
 mod error_stats;
 mod events;
 mod first_steps;
-mod flash;
 mod large_values;
 mod like_redis;
 mod memory_limit;

@@ -14,7 +14,6 @@ use larder::hub::cluster::{NodeState, NodeStatus, PeerStatus};
 use larder::hub::security::reloads::Reloaded;
 use larder::monitor::{Exporter, METRICS};
 use larder::resp::args::OwnedArgs;
-use larder::store::flash::Options;
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
@@ -130,23 +129,7 @@ fn check_values(page: &str, expected: &[(&str, f64)]) {
 
 #[test]
 fn the_pages_contain_exactly_the_metrics_of_the_catalogue() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let with_flash = EmbeddedServer::with_manual_clock(Config::default()).hub;
-    let path = folder.path().join("larder.flash");
-    let options = Options {
-        path,
-        size_bytes: 8 << 20,
-        daily_bytes: 5,
-        memory_bytes: 0,
-        clock: with_flash.clock.clone(),
-        bypasses_buffers: false,
-    };
-    with_flash.keyspace.open_flash(options).expect("a tier");
-    let pages = [page_of(&used_server().hub), page_of(&cluster_node()), page_of(&with_flash)];
-    check_values(
-        &pages[2],
-        &[("larder_flash_size_bytes", 8_388_608.0), ("larder_flash_budget_left_bytes", 5.0)],
-    );
+    let pages = [page_of(&used_server().hub), page_of(&cluster_node())];
     for metric in METRICS {
         let head = format!("# HELP {0} {1}\n# TYPE {0} {2}\n", metric.name, metric.help, metric.kind.name());
         assert_eq!(pages.iter().map(|page| page.matches(&head).count()).max(), Some(1), "{head}");

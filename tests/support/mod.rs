@@ -21,7 +21,6 @@ pub mod docker;
 pub mod documents;
 pub mod embedded;
 pub mod error_stats;
-pub mod flash;
 pub mod frame;
 pub mod guard_histories;
 pub mod http;

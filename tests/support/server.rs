@@ -2,7 +2,6 @@
 
 use super::client::Client;
 use super::compression;
-use super::flash;
 use super::paths::LARDER;
 use super::port::ReservedPort;
 use super::tool;
@@ -38,15 +37,14 @@ impl Server {
     pub fn start(flags: &[&str]) -> Server {
         let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| LARDER.to_owned());
         let is_ours = program == LARDER || program.ends_with("/larder");
-        let added =
-            if is_ours { [compression::flags(flags), flash::flags(flags)].concat() } else { Vec::new() };
+        let added = if is_ours { compression::flags(flags) } else { Vec::new() };
         let mut server = Server::start_program(&program, &[added.as_slice(), flags].concat());
         server.is_ours = is_ours;
         server
     }
 
     /// As [`start`](Self::start), with a program that accepts `--port` and the flags of redis-server.
-    /// The variables that force [`compression`] or the [`flash`] tier have no effect on it.
+    /// The variable that forces [`compression`] has no effect on it.
     #[track_caller]
     pub fn start_program(program: &str, flags: &[&str]) -> Server {
         let started = try_start(program, flags);

@@ -81,9 +81,6 @@ cluster-bootstrap-expect:
 {{/* The variables for the chart's parameters and for those of `config`. */}}
 {{- define "larder.environment" -}}
 {{- $parameters := include "larder.ownParameters" . | fromYaml -}}
-{{- if index .Values.config "flash-size" -}}
-  {{- fail "config.flash-size: the flash tier is for single servers, and the chart runs a cluster; remove the parameter" -}}
-{{- end -}}
 {{- range $name, $value := .Values.config -}}
   {{- if hasKey $parameters $name -}}
     {{- fail (printf "config.%s: the chart sets this parameter; remove it, and see values.yaml for auth, users, tls, rules, persistence and zoneFrom" $name) -}}

@@ -129,7 +129,7 @@ groups:
       - alert: LarderHealthDegraded
         expr: >-
           max by (job) (larder_health{status="degraded"}) == 1
-          unless on (job) ALERTS{alertname=~"LarderMemoryAboveLimit|LarderFlashFailing|LarderMigrationStuck", alertstate="firing"}
+          unless on (job) ALERTS{alertname=~"LarderMemoryAboveLimit|LarderMigrationStuck", alertstate="firing"}
           unless on (job) job:larder_failure:firing
         for: 15m
         labels:
@@ -317,21 +317,6 @@ groups:
             {{ $labels.node }} has {{ $value | humanize1024 }}B resident; the kernel may end it at the container's
             limit. Compare allocator_active and allocator_resident in INFO memory, and lower maxmemory until there is
             room.
-
-      - alert: LarderFlashFailing
-        # A single error sets the metric for a minute.
-        expr: >-
-          (larder_flash_failing == 1)
-          * on (job, instance) group_left (node) instance:larder_node:info
-        for: 5m
-        labels:
-          severity: warning
-        annotations:
-          summary: The disk of a flash tier has errors or does not answer.
-          description: >-
-            {{ $labels.node }} evicts the keys whose values it cannot read or write, and serves those in memory.
-            `larder status` has the error. Check the disk of flash-dir or dir, and the kernel's log. The tier
-            recovers by itself when the disk does.
 
       - alert: LarderEvictionsLowerHitRatio
         expr: >-

@@ -2,11 +2,10 @@
 
 use std::fs::{File, read_link, read_to_string};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, OFlags, fadvise, fcntl_getfl, fcntl_setfl};
+use rustix::fs::{Advice, fadvise};
 use rustix::time::ClockId;
 use socket2::Socket;
 
@@ -72,21 +71,6 @@ impl OperatingSystem for Linux {
 
     fn drop_cached_pages(&self, file: &File) {
         let _ = fadvise(file, 0, None, Advice::DontNeed);
-    }
-
-    fn bypass_cache(&self, file: &File) -> bool {
-        #[repr(align(4096))]
-        struct Block([u8; 4096]);
-
-        let Ok(flags) = fcntl_getfl(file) else { return false };
-        let mut block = Block([0; 4096]);
-        // Some file systems accept the flag, and then refuse the reads.
-        if fcntl_setfl(file, flags | OFlags::DIRECT).is_ok() && file.read_at(&mut block.0, 0).is_ok() {
-            return true;
-        }
-        let _ = fcntl_setfl(file, flags);
-        let _ = fadvise(file, 0, None, Advice::Random);
-        false
     }
 
     fn retransmit_evenly(&self, socket: &Socket) {

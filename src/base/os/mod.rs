@@ -81,10 +81,6 @@ pub trait OperatingSystem {
     /// Hints that the synced pages of a file need not stay in memory.
     fn drop_cached_pages(&self, file: &File);
 
-    /// Turns on direct I/O for a file that is not empty, and returns whether that works. Addresses, offsets and lengths must
-    /// then be multiples of 4,096. Otherwise it hints that the file should take little of the page cache.
-    fn bypass_cache(&self, file: &File) -> bool;
-
     /// Hints that retransmissions of a TCP connection should keep an even pace.
     fn retransmit_evenly(&self, socket: &Socket);
 

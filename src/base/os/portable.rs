@@ -65,12 +65,6 @@ impl OperatingSystem for Portable {
 
     fn drop_cached_pages(&self, _: &File) {}
 
-    fn bypass_cache(&self, _file: &File) -> bool {
-        #[cfg(target_os = "macos")]
-        let _ = rustix::fs::fcntl_nocache(_file, true);
-        false
-    }
-
     fn retransmit_evenly(&self, _: &Socket) {}
 
     fn set_delivery_timeout(&self, _: &Socket, _: Option<Duration>) -> io::Result<()> {

@@ -24,14 +24,11 @@ pub(crate) fn summary(overview: &Overview) -> String {
     format!("{}\n{}", findings(overview), node_table(overview).text())
 }
 
-/// The health status, the effect of compression, the flash tier, the state of a rollout, and the failed checks.
+/// The health status, the effect of compression, the state of a rollout, and the failed checks.
 pub(crate) fn findings(overview: &Overview) -> String {
     let mut text = HealthReport::of(overview).text(overview.at_ms);
     if let Some(holding) = holding(overview) {
         text += &line("holds", &holding);
-    }
-    if let Some(flash) = flash(overview) {
-        text += &line("flash", &flash);
     }
     if let Some(rollout) = rollout(overview) {
         text += &line("rollout", &rollout);
@@ -49,24 +46,9 @@ pub(crate) fn findings(overview: &Overview) -> String {
 pub(crate) fn holding(overview: &Overview) -> Option<String> {
     let plain = plain_size(&overview.total, overview.compression)?;
     let percent = overview.compression.cores * 100.0;
-    let place = if overview.flash.is_some() { " of memory" } else { "" };
     Some(format!(
-        "{plain} in {}{place}; compression takes {percent:.1} % of a core",
+        "{plain} in {}; compression takes {percent:.1} % of a core",
         size(overview.total.used_bytes)
-    ))
-}
-
-/// The use of the flash tier, as in `12 GB of 200 GB; 310 hits/s, 180 µs a read; 390 GB of writes left`; `None` without one.
-pub(crate) fn flash(overview: &Overview) -> Option<String> {
-    let flash = overview.flash?;
-    let read =
-        if flash.read_us == 0 { String::new() } else { format!(", {} µs a read", count(flash.read_us)) };
-    Some(format!(
-        "{} of {}; {} hits/s{read}; {} of writes left",
-        size(flash.used_bytes),
-        size(flash.size_bytes),
-        count(flash.hits.round() as u64),
-        size(flash.budget_left_bytes)
     ))
 }
 

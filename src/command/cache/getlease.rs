@@ -10,7 +10,7 @@ use crate::core::pending_wait::FillWait;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RW, UPDATE};
-use crate::core::spec::rules::{AckRule, TimeoutArg, ValueUse};
+use crate::core::spec::rules::{AckRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::string::{get_string, write_value};
 use crate::dispatch::wait::{self, FillOutcome};
@@ -56,7 +56,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | FAST)
         .keys(&[KeySpec::at(1).flags(RW | UPDATE)])
-        .value_use(ValueUse::Never)
         .acks(AckRule::Async)
         .idempotent()
         .group(CommandGroup::String)

@@ -83,8 +83,6 @@ pub struct WorkerState {
     /// Unix ms. All commands of a batch see the same time.
     pub now_ms: u64,
     pub is_cluster_member: bool,
-    /// Whether values may be on the flash tier.
-    pub has_flash: bool,
     /// Whether commands must check the restrictions of `hub::persistence` and the replicas, as of the start of the batch.
     pub is_restricted: bool,
     /// Version of the users at the start of the batch.
@@ -166,7 +164,6 @@ impl WorkerLocal {
             last_script_command: LastCommand::default(),
             now_ms: clock.wall_ms(),
             is_cluster_member: hub.cluster.is_enabled(),
-            has_flash: hub.keyspace.has_flash(),
             is_restricted: false,
             users_version: hub.security.users.version(),
             has_lease: false,

@@ -53,12 +53,6 @@ impl Session {
 }
 
 impl Cx<'_> {
-    /// Marks the request for a retry, which also happens if its client has closed its sending side.
-    pub(crate) fn retry_for_store(&mut self) {
-        self.session.awaits_store = true;
-        self.must_retry = true;
-    }
-
     /// Checks the reply of a read, which begins at `start` and has made the output grow.
     ///
     /// # Errors

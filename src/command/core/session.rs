@@ -20,7 +20,6 @@ use larder_rdb::version::RdbVersion;
 use larder_resp::args::OwnedArgs;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_store::flash::reads::ColdReads;
 use larder_store::observe::fill_leases::ConnectionId;
 
 /// When to close the connection.
@@ -198,35 +197,6 @@ pub struct GatewaySession {
     pub pinged_ms: Option<u64>,
 }
 
-/// The reads from the flash tier for a client's next requests.
-#[derive(Debug, Default)]
-pub struct PendingReads {
-    pub(crate) reads: ColdReads,
-    /// The number of these requests; 0 until the pipeline has been read ahead.
-    pub(crate) requests: usize,
-    /// The memory that the connection has taken for reads which have yet to start.
-    pub granted_bytes: usize,
-    /// The memory that the first request has taken, and how often its script has started again.
-    pub(crate) request_bytes: usize,
-    pub(crate) restarts: u64,
-    /// The records that its writes have moved into the store. They count twice in the ledger until its end.
-    pub(crate) stored_bytes: usize,
-}
-
-impl PendingReads {
-    /// Forgets the first request.
-    pub(crate) fn end_request(&mut self) {
-        self.reads.end_request();
-        *self =
-            Self { reads: std::mem::take(&mut self.reads), requests: self.requests - 1, ..Self::default() };
-    }
-
-    /// Their memory in the ledger.
-    pub fn bytes(&self) -> usize {
-        self.reads.bytes() + self.granted_bytes
-    }
-}
-
 /// How the current request of a session is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {
@@ -283,19 +253,15 @@ pub struct Session {
     pub snapshots: Option<Box<SnapshotSession>>,
     /// Present while the next request is a PURGE that has started.
     pub purge: Option<Box<RunningPurge>>,
-    /// Present while the next requests need values from the flash tier.
-    pub cold_reads: Option<Box<PendingReads>>,
 }
 
-/// The memory for the reply of a session's next request, for the copies of its arguments, and for its reads from the disk.
+/// The memory for the reply of a session's next request, and for the copies of its arguments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMemory {
     #[default]
     Unasked,
     /// The request runs again once the connection has taken this many bytes.
     Awaited(usize),
-    /// The same for its reads from the flash tier.
-    AwaitedForReads(usize),
     /// The request fails if it needs them again.
     Refused,
 }
@@ -330,7 +296,6 @@ impl Session {
             replicated_writes: None,
             snapshots: None,
             purge: None,
-            cold_reads: None,
         }
     }
 

@@ -8,7 +8,6 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -59,7 +58,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(WRITE | FAST)
         .keys(CHANGED_KEY)
-        .value_use(ValueUse::IfProtected)
         .idempotent()
         .group(CommandGroup::Generic)
         .since("2.2.0")
@@ -121,7 +119,6 @@ const fn getter(name: &'static str, handler: Handler, since: &'static str, summa
         .arity(2)
         .flags(READONLY | FAST)
         .keys(READ_KEY)
-        .value_use(ValueUse::Never)
         .group(CommandGroup::Generic)
         .since(since)
         .complexity("O(1).")

@@ -33,10 +33,7 @@ fn earlier_bytes(cx: &Cx<'_>) -> Option<usize> {
 
 /// The most memory that the result of the running command may take.
 pub(crate) fn room_bytes(cx: &Cx<'_>) -> usize {
-    let mut budget = cx.hub.keyspace.ledger.budget();
-    if let Some(reads) = &cx.session.cold_reads {
-        budget.data -= reads.stored_bytes as i64;
-    }
+    let budget = cx.hub.keyspace.ledger.budget();
     budget.room_for_write(earlier_bytes(cx).unwrap_or(0) as i64, cx.session.in_script) as usize
 }
 
@@ -71,7 +68,7 @@ pub(crate) fn check_value(
     check(cx, db, key.bytes, value.heap_bytes().saturating_sub(replaced_bytes))
 }
 
-/// Checks an edit that may add `bytes` by the expansion of a compressed hash, or by a value from the disk. That cannot always be undone.
+/// Checks an edit that may add `bytes` by the expansion of a compressed hash. It cannot always be compressed again.
 ///
 /// # Errors
 /// `OOM`, at the ceiling.
@@ -121,24 +118,15 @@ pub(crate) fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<
     take_room(cx, bytes)
 }
 
-/// The first half of [`make_room`], for a command that calls [`check`] later. With a flash tier, the command keeps its locks if the
-/// bytes fit below the ceiling, and is otherwise retried.
+/// The first half of [`make_room`], for a command that calls [`check`] later.
 ///
 /// # Errors
 /// As [`locks::without_locks`].
 pub(crate) fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
-    if bytes >= SMALL_WRITE_BYTES && !cx.data.keeps_locks && !(cx.worker.has_flash && bytes <= room_bytes(cx))
-    {
+    if bytes >= SMALL_WRITE_BYTES && !cx.data.keeps_locks {
         let hub = cx.hub;
         // The ceiling decides, also if no key may be evicted.
         let _ = locks::without_locks(cx, || reclaimer(hub, key.shard, bytes).before_write(bytes))?;
-        // The values that the command reads may have been spilled in between.
-        if cx.worker.has_flash {
-            if bytes <= room_bytes(cx) {
-                cx.retry_for_store();
-            }
-            return Err(Error::OutOfMemory);
-        }
     }
     Ok(())
 }

@@ -8,7 +8,6 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
-use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Handler, Spec, category};
 use crate::data::string::{string_bytes, string_length};
 use larder_base::num::parse_i64;
@@ -28,10 +27,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec {
-        value_use: ValueUse::Always,
-        ..row("encoding", encoding, "2.2.3", "Returns the internal encoding of a value.", Schema::BulkOrNull)
-    },
+    row("encoding", encoding, "2.2.3", "Returns the internal encoding of a value.", Schema::BulkOrNull),
     row(
         "freq",
         freq,

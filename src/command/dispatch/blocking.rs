@@ -76,10 +76,6 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
     let served = rerun(worker, parked) == CommandOutcome::Done;
     parked.session.run_mode = RunMode::Direct;
     if !served {
-        if std::mem::take(&mut parked.session.awaits_store) {
-            drop(state);
-            waiter.request_retry();
-        }
         return false;
     }
     if let WaitState::Waiting(occupant) = std::mem::replace(&mut *state, WaitState::Finished) {

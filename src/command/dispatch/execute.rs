@@ -2,7 +2,6 @@
 //!
 //! Synchronous. On return, the reply is in `reply`, and the session says whether to close the connection.
 
-pub use crate::dispatch::locks::cold_values::read_ahead;
 pub use crate::dispatch::run::CommandOutcome;
 
 use std::sync::atomic::Ordering;

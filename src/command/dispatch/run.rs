@@ -12,7 +12,6 @@ use crate::core::session::{RunMode, Session};
 use crate::core::spec::flags::{ADMIN, READONLY, SKIP_MONITOR, WRITE};
 use crate::core::spec::rules::MultiRule;
 use crate::data::growth;
-use crate::dispatch::locks::cold_values;
 use crate::dispatch::locks::write_order;
 use crate::dispatch::{audit, invalidation, locks, route, wait};
 use larder_base::slot::Slot;
@@ -193,28 +192,6 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 
 #[inline(always)]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    if cx.worker.has_flash { call_with_flash(cx, command, args) } else { call_in_memory(cx, command, args) }
-}
-
-#[inline(never)]
-fn call_with_flash(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    let is_nested = cx.data.keeps_locks;
-    let start = cx.reply.mark();
-    let mut result = cold_values::call(cx, command.spec, *args, |cx| call_in_memory(cx, command, args));
-    // A request whose reply must wait for memory keeps its reads.
-    if !is_nested && cx.session.cold_reads.is_some() {
-        if cx.reply.has_grown() {
-            result = cx.claim_reply_memory(start).and(result);
-        }
-        if !cx.must_retry && !cx.must_offload {
-            cold_values::end_request(cx);
-        }
-    }
-    result
-}
-
-#[inline(always)]
-fn call_in_memory(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
     if cx.worker.sampler.count_request() {
         return call_sampled(cx, command, args);
     }

@@ -151,15 +151,6 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if changes_all && let Ok(None) = outcome {
             outcome = self.check_slots_stable();
         }
-        if self.cx.worker.has_flash
-            && let Some(cost) = self.script_run.retry_cost(self.cx)
-            && let Ok(None) = outcome
-        {
-            outcome = match locks::cold_values::fetch_for_script(self.cx, command.spec, args, cost) {
-                Err(_) if self.cx.must_retry => Err(run_control::ScriptStopReason::Restart),
-                fetched => Ok(fetched.err()),
-            };
-        }
         // Only with all locks held: a script that fails to get them has changed nothing and can restart.
         if writes && let Ok(None) = outcome {
             outcome = self.script_run.mark_write().map(|()| None);

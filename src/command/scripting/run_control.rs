@@ -254,13 +254,6 @@ impl<'a> ScriptRun<'a> {
         self.is_restartable && !self.has_written
     }
 
-    /// The cost of a retry for values on the flash tier, in runs of a short script. `None` if the script cannot start again.
-    pub(crate) fn retry_cost(&self, cx: &Cx<'_>) -> Option<u64> {
-        let is_offloaded = cx.session.run_mode == RunMode::Offloaded;
-        let may_retry = (self.is_restartable || is_offloaded) && !self.has_written;
-        may_retry.then(|| 1 + self.checked_ns.unwrap_or(0) / WORKER_TIME_MAX_NS)
-    }
-
     /// Ends the run, its script lock and its reservations. The shards are locked until the caller unlocks them, so other
     /// clients see the script's writes as a whole.
     pub(crate) fn finish(self, cx: &mut Cx<'_>) {

@@ -27,8 +27,7 @@ pub struct AppendOnly {
 pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_append_only: bool) {
     let is_set = |name: &str| explicit.contains(&name);
     let is_single_redis = dialect == Dialect::Redis && !config.is_clustered();
-    // Each such snapshot would read and write the whole flash tier.
-    if is_single_redis && !is_set("save") && config.flash_size == 0 {
+    if is_single_redis && !is_set("save") {
         config.save.0 = REDIS_SAVE_POINTS.to_vec();
     }
     if is_append_only {

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::clients::lent_values::LentValues;
 use crate::clients::{Client, flag};
-use larder_base::limits::READ_BYTES;
 use larder_base::lock::Mutex;
 
 /// Estimate for a subscription or a watched key, without its name.
@@ -26,8 +25,6 @@ pub struct ClientMemory {
     shared_bytes: AtomicUsize,
     /// The part of the sum for the unsent replies of links.
     link_reply_bytes: AtomicUsize,
-    /// The part of the sum for the reads from the flash tier of clients with little memory.
-    small_read_bytes: AtomicUsize,
     /// The part of the sum for requests in flight, without the lent values.
     in_flight_bytes: AtomicUsize,
     /// The requests and replies that are on their way from or to another node, also those of the turn.
@@ -61,10 +58,6 @@ impl ClientMemory {
             + self.lent_values.orphaned_bytes() as i64
     }
 
-    pub(crate) fn small_read_bytes(&self) -> i64 {
-        self.small_read_bytes.load(Ordering::Relaxed).cast_signed() as i64
-    }
-
     /// Replaces the part of the sum that belongs to no single client.
     pub(crate) fn set_shared_bytes(&self, bytes: usize) {
         let before = self.shared_bytes.swap(bytes, Ordering::Relaxed);
@@ -88,9 +81,6 @@ impl ClientMemory {
             client.in_flight_bytes().min(bytes),
         );
         replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, client.relayed_bytes());
-        let read_bytes =
-            if bytes <= READ_BYTES { client.cold_read_bytes.load(Ordering::Relaxed).min(bytes) } else { 0 };
-        replace_share(&self.small_read_bytes, &client.counted_read_bytes, read_bytes);
         replace_share(&self.total_bytes, &client.counted_bytes, bytes);
         if client.has(flag::LINK) {
             replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
@@ -118,7 +108,6 @@ impl ClientMemory {
         replace_share(&self.total_bytes, &client.counted_bytes, GONE);
         replace_share(&self.in_flight_bytes, &client.counted_in_flight_bytes, GONE);
         replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, GONE);
-        replace_share(&self.small_read_bytes, &client.counted_read_bytes, GONE);
         self.awaits_victims.store(false, Ordering::Relaxed);
     }
 }
@@ -148,8 +137,7 @@ impl Client {
         self.has(flag::LINK) && self.watched_keys.load(Ordering::Relaxed) == 0
     }
 
-    /// Memory of the buffers, the transaction, the forwarded requests, the subscriptions, the watched keys and the reads from
-    /// the flash tier.
+    /// Memory of the buffers, the transaction, the forwarded requests, the subscriptions and the watched keys.
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.query_bytes, &self.query_free_bytes, &self.queued_bytes, &self.gateway_bytes];
         // The session has a name, and so has the table that finds the client by it.
@@ -158,7 +146,6 @@ impl Client {
         buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>()
             + items.map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES).sum::<usize>()
             + names.iter().map(|bytes| 2 * bytes.load(Ordering::Relaxed)).sum::<usize>()
-            + self.cold_read_bytes.load(Ordering::Relaxed)
             + self.reserved_bytes.load(Ordering::Relaxed)
             + self.reply_bytes()
     }
@@ -169,7 +156,6 @@ impl Client {
             return 0;
         }
         self.relayed_bytes()
-            + self.cold_read_bytes.load(Ordering::Relaxed)
             + self.reserved_bytes.load(Ordering::Relaxed)
             + self.output_memory_bytes.load(Ordering::Relaxed)
     }

@@ -198,8 +198,6 @@ pub struct Client {
     pub blocked_bytes: AtomicUsize,
     /// Requests and replies that the gateway holds for it.
     pub gateway_bytes: AtomicUsize,
-    /// Records that are read from the flash tier for its next requests.
-    pub cold_read_bytes: AtomicUsize,
     /// Memory that it has taken for its next reply.
     pub reserved_bytes: AtomicUsize,
     /// The part of its memory that its [turn](crate::memory::admission) covers; 0 without one.
@@ -211,7 +209,6 @@ pub struct Client {
     /// Its shares of the sums for requests in flight, and for the relayed ones.
     counted_in_flight_bytes: AtomicUsize,
     counted_relayed_bytes: AtomicUsize,
-    counted_read_bytes: AtomicUsize,
     pub net_input_bytes: Count,
     pub net_output_bytes: Count,
     /// Number of executed requests.
@@ -254,14 +251,12 @@ impl Client {
             prefix_bytes: AtomicUsize::new(0),
             blocked_bytes: AtomicUsize::new(0),
             gateway_bytes: AtomicUsize::new(0),
-            cold_read_bytes: AtomicUsize::new(0),
             reserved_bytes: AtomicUsize::new(0),
             turn_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),
             counted_in_flight_bytes: AtomicUsize::new(0),
             counted_relayed_bytes: AtomicUsize::new(0),
-            counted_read_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),
             net_output_bytes: Count::default(),
             commands: Count::default(),

@@ -74,13 +74,11 @@ impl Hub {
         let ending = self.persistence.status().ending;
         match ending {
             Ending::Save if !self.cluster.is_enabled() => true,
-            // A whole flash tier takes long, so it is written only where Redis would save: with save points.
-            _ if self.keyspace.has_flash() && self.config.load().save.0.is_empty() => false,
             _ => self.config.dialect() == Dialect::Redis,
         }
     }
 
-    /// About the most that the file of a stop takes, without the values on the flash tier.
+    /// About the most that the file of a stop takes.
     pub fn final_snapshot_bytes(&self) -> u64 {
         if self.ends_with_rdb_file() { self.keyspace.plain_bytes() } else { self.keyspace.used_bytes() }
     }

@@ -38,18 +38,15 @@ pub enum Purpose {
     Input,
     /// The reply of the next request, or the copies of its arguments.
     Reply,
-    /// Records from the flash tier. Any number of clients may wait for the disk, so small ones are free only within the allowance.
-    Reads,
 }
 
 impl Purpose {
     /// The room with which a client may take `bytes` without the turn. Input leaves room for its copies, or complete requests
-    /// would fill the memory while they wait for that. Reads leave room for their reply.
+    /// would fill the memory while they wait for that.
     fn needed_room(self, bytes: usize) -> i64 {
         match self {
             Self::Input => ((1 + REQUEST_COPIES_MAX) * bytes) as i64,
             Self::Reply => bytes as i64,
-            Self::Reads => 2 * bytes as i64,
         }
     }
 }
@@ -303,8 +300,6 @@ impl Hub {
     ) -> Grant {
         if client.has(flag::NO_EVICT | flag::LINK | flag::STRANGER)
             || client.memory_bytes() + wanted_bytes <= READ_BYTES
-                && (purpose != Purpose::Reads
-                    || self.clients.memory.small_read_bytes() < self.keyspace.ledger.budget().allowance())
         {
             return Grant::Granted;
         }

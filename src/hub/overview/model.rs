@@ -34,8 +34,6 @@ pub struct Overview {
     pub total: Load,
     /// The sum of all nodes.
     pub compression: CompressionEffect,
-    /// `None` without a flash tier, which only a single server can have.
-    pub flash: Option<FlashUse>,
     /// Loads from the source of the data that GUARD and GETLEASE have saved since the start of the nodes.
     pub saved_loads: u64,
     /// The last minutes, in steps of a second.
@@ -109,39 +107,6 @@ pub struct CompressionEffect {
     pub saved_bytes: u64,
     /// The CPU time of the last seconds, as a share of one core.
     pub cores: f64,
-}
-
-/// The fill, the reads and the wear of the flash tier.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct FlashUse {
-    /// The size of the file.
-    pub size_bytes: u64,
-    /// The stored length of its values. It is not a part of [`Load::used_bytes`].
-    pub used_bytes: u64,
-    /// The part of [`Load::hits`] that comes from the tier. The rest is from memory.
-    pub hits: f64,
-    /// The mean duration of a read from the disk in the last seconds; 0 without reads.
-    pub read_us: u64,
-    /// Since the start of the server.
-    pub written_bytes: u64,
-    /// The bytes that may be written in a day.
-    pub budget_bytes: u64,
-    pub budget_left_bytes: u64,
-    /// Whether the disk has errors or is stalled.
-    pub is_failing: bool,
-    pub obstacles: FlashObstacles,
-}
-
-/// The parts of the memory that cannot go to the flash tier, in percent. They are known once the memory has been full.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FlashObstacles {
-    /// Keys that may not be evicted.
-    pub protected: u8,
-    pub short_values: u8,
-    pub short_ttls: u8,
-    pub collections: u8,
-    /// Very long values and long keys.
-    pub others: u8,
 }
 
 /// Numbers for consecutive steps of time, the oldest first. All columns have the same length, which is shorter while
@@ -332,8 +297,7 @@ pub struct Check {
 /// The worth of more or less memory, and suggested rules.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Advice {
-    /// From a quarter to four times the present limit, ascending; empty until the nodes have seen enough reads, and
-    /// with a flash tier.
+    /// From a quarter to four times the present limit, ascending; empty until the nodes have seen enough reads.
     pub curve: Vec<CurvePoint>,
     /// The curve in complete sentences, or the reason why there is none yet. The gain of compression follows if that is off.
     pub sentences: Vec<String>,

@@ -8,8 +8,7 @@
 
 use crate::exporter::scrape::Scrape;
 use crate::exporter::series::{
-    IntoSeries, Series, Value, by_label, flash_read_durations, load_durations, ms_as_seconds, ns_as_seconds,
-    without_empty,
+    IntoSeries, Series, Value, by_label, load_durations, ms_as_seconds, ns_as_seconds, without_empty,
 };
 use crate::readiness::readiness;
 use larder_base::os::{OS, OperatingSystem};
@@ -44,7 +43,6 @@ enum Presence {
     Always,
     /// Those with at least one prefix rule.
     WithRules,
-    WithFlash,
     InCluster,
 }
 
@@ -66,7 +64,6 @@ impl Metric {
         let is_present = match self.presence {
             Presence::Always => true,
             Presence::WithRules => !now.rules.is_empty(),
-            Presence::WithFlash => now.hub.keyspace.has_flash(),
             Presence::InCluster => now.hub.cluster.is_enabled(),
         };
         is_present.then(|| (self.reader)(now))
@@ -124,47 +121,6 @@ catalog! {
         Counter "larder_purged_keys_total" []
             "Keys that PURGE has removed from this node's slots."
             |now| &now.hub.purges.removed;
-    }
-    WithFlash {
-        Gauge "larder_flash_size_bytes" []
-            "Size of the flash tier's file."
-            |now| now.flash.disk.size_bytes;
-        Gauge "larder_flash_used_bytes" []
-            "Stored length of the values on the flash tier."
-            |now| now.flash.stubs.record_bytes;
-        Gauge "larder_flash_values" []
-            "Keys whose values are on the flash tier."
-            |now| now.flash.stubs.values;
-        Counter "larder_flash_hits_total" []
-            "Values that commands have brought back from the flash tier. All other hits are from memory."
-            |now| now.flash.hits;
-        Counter "larder_flash_blocking_reads_total" []
-            "Reads from the flash tier for which other clients may have had to wait."
-            |now| now.flash.blocking_reads;
-        Histogram "larder_flash_read_duration_seconds" []
-            "Duration of a read from the flash disk, without its time in the queue."
-            |now| flash_read_durations(&now.flash);
-        Counter "larder_flash_spilled_values_total" []
-            "Values that were written to the flash tier in place of an eviction."
-            |now| now.flash.disk.spilled_values;
-        Counter "larder_flash_refused_values_total" []
-            "Values that were evicted because the flash disk had failed, or its budget was spent."
-            |now| now.flash.disk.refused_values;
-        Counter "larder_flash_written_bytes_total" []
-            "Bytes written to the flash disk."
-            |now| now.flash.disk.written_bytes;
-        Gauge "larder_flash_daily_budget_bytes" []
-            "Bytes that may be written to the flash disk in a day."
-            |now| now.flash.disk.daily_bytes;
-        Gauge "larder_flash_budget_left_bytes" []
-            "The part of that budget that is left."
-            |now| now.flash.disk.budget_left_bytes;
-        Gauge "larder_flash_failing" []
-            "Whether the flash disk has errors or is stalled: 1 or 0."
-            |now| now.flash.disk.is_failing();
-        Counter "larder_flash_errors_total" ["operation"]
-            "Failed writes of the flash disk, and reads that have failed or returned damaged bytes."
-            |now| by_label([("read", now.flash.disk.read_errors), ("write", now.flash.disk.write_errors)]);
     }
     WithRules {
         Counter "larder_prefix_hits_total" ["prefix", "db"]

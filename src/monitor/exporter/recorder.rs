@@ -126,8 +126,9 @@ mod tests {
     #[test]
     fn the_cost_of_a_histogram_does_not_depend_on_its_count() {
         let histogram = series::Histogram { buckets: vec![(1.0, u64::MAX)], count: u64::MAX, sum: 0.5 };
-        let lines = lines("larder_flash_read_duration_seconds", Value::Histogram(histogram).into_series());
-        assert_eq!(lines[3], format!("larder_flash_read_duration_seconds_count {}", u64::MAX));
+        let lines =
+            lines("larder_cluster_migration_pause_seconds", Value::Histogram(histogram).into_series());
+        assert_eq!(lines[3], format!("larder_cluster_migration_pause_seconds_count {}", u64::MAX));
     }
 
     #[test]

@@ -18,7 +18,6 @@ use larder_hub::mailboxes::persistence::{LoadStatus, SaveStatus};
 use larder_hub::stats::workers::{CommandTotals, Totals, WorkerStats};
 use larder_hub::tracking::TrackingTotals;
 use larder_store::compression::CompressionStats;
-use larder_store::flash::tier::TierStats;
 
 /// The input of every reader. A number that only one metric needs is not here: its row reads it from `hub`.
 pub(crate) struct Scrape<'a> {
@@ -34,8 +33,6 @@ pub(crate) struct Scrape<'a> {
     pub health: Health,
     pub tracking: TrackingTotals,
     pub compression: CompressionStats,
-    /// Empty without a flash tier.
-    pub flash: TierStats,
     pub save: SaveStatus,
     pub load: LoadStatus,
     /// Empty for a single server, as is `status`.
@@ -76,7 +73,6 @@ impl<'a> Scrape<'a> {
             health: hub.health(),
             tracking: hub.tracking.totals(),
             compression: hub.keyspace.compression_stats(),
-            flash: hub.keyspace.flash_stats().unwrap_or_default(),
             save,
             load,
             view: hub.cluster.router.view(),

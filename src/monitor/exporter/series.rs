@@ -4,8 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::rules::counts::RuleCounts;
 use larder_hub::stats::histogram::Distribution;
-use larder_store::flash::LATENCY_BOUNDS_US;
-use larder_store::flash::tier::TierStats;
 
 /// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s, then 4 s and 17 s.
 const POWERS: [u32; 23] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24];
@@ -77,17 +75,6 @@ pub(crate) fn load_durations(counts: &RuleCounts) -> Value {
         buckets: (0..costs.len() - 1).map(bucket).collect(),
         count: costs.iter().sum(),
         sum: ms_as_seconds(counts.cost_sum_ms),
-    })
-}
-
-/// The durations of the reads from the flash disk.
-pub(crate) fn flash_read_durations(stats: &TierStats) -> Value {
-    let counts = &stats.disk.read_latency;
-    let bucket = |index: usize| (LATENCY_BOUNDS_US[index] as f64 / 1e6, counts[..=index].iter().sum());
-    Value::Histogram(Histogram {
-        buckets: (0..LATENCY_BOUNDS_US.len()).map(bucket).collect(),
-        count: stats.disk.reads,
-        sum: ns_as_seconds(stats.disk.read_ns),
     })
 }
 

@@ -132,7 +132,7 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
 }
 
 /// Rules for the first prefixes that need one.
-pub(crate) fn suggest_rules(rows: &[PrefixRow]) -> Vec<SuggestedRule> {
+fn suggest_rules(rows: &[PrefixRow]) -> Vec<SuggestedRule> {
     let names_databases = rows.iter().any(|row| row.db != 0);
     let mut seen = BTreeSet::new();
     let mut rules = Vec::new();

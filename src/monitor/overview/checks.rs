@@ -47,13 +47,13 @@ pub(crate) fn own_disk(hub: &Hub) -> Option<DiskRoom> {
     if config.dir.is_empty() || !config.saves_unasked() {
         return None;
     }
-    // A restart file has only stored bytes and stubs, so a disk that gets no RDB file needs no room for the plain values.
+    // A restart file has only stored bytes, so a disk that gets no RDB file needs no room for the plain values.
     let has_saved = {
         let save = &hub.persistence.status().save;
         save.succeeded_ms != 0 || save.error.is_some()
     };
     let needed_bytes = if has_saved || !config.save.0.is_empty() || hub.ends_with_rdb_file() {
-        hub.keyspace.plain_bytes() + hub.keyspace.flash_stats().map_or(0, |tier| tier.stubs.plain_bytes)
+        hub.keyspace.plain_bytes()
     } else {
         hub.final_snapshot_bytes()
     };
@@ -201,8 +201,8 @@ fn check_disks(nodes: &[CheckedNode<'_>]) -> Option<Check> {
     if spare_bytes(&disk) >= 0 {
         return Some(passed("Disk", finding));
     }
-    let next_step = "Enlarge the disk of dir, or lower maxmemory; a snapshot has the plain values, also those on \
-        a flash tier, and the last one stays until the next is complete";
+    let next_step = "Enlarge the disk of dir, or lower maxmemory; a snapshot has the plain values, and the last \
+        one stays until the next is complete";
     Some(failed("Disk", finding, next_step.to_owned()))
 }
 

@@ -4,9 +4,8 @@
 
 use std::collections::VecDeque;
 
-use crate::overview::flash::FlashReadings;
 use larder_hub::Hub;
-use larder_hub::overview::model::{FlashUse, Load, Series};
+use larder_hub::overview::model::{Load, Series};
 use larder_hub::stats::histogram::Distribution;
 
 /// The duration and the number of the steps of a series.
@@ -20,7 +19,7 @@ pub(crate) struct Resolution {
 pub(crate) const RECENT: Resolution = Resolution { step_ms: 1_000, steps_max: 300 };
 pub(crate) const HOUR: Resolution = Resolution { step_ms: 10_000, steps_max: 360 };
 /// Steps of [`RECENT`] of which the present rates are the mean.
-pub(crate) const PRESENT_STEPS: usize = 3;
+const PRESENT_STEPS: usize = 3;
 /// Readings of the CPU time of compression, a second apart, from which its present cost follows.
 const CPU_READINGS_MAX: usize = 11;
 /// A sum ends with the last step that all nodes have, but waits for no node that lags by more steps than this.
@@ -50,7 +49,6 @@ pub(crate) struct History {
     evictions: u64,
     /// The oldest first.
     compression: VecDeque<CpuReading>,
-    flash: FlashReadings,
 }
 
 impl History {
@@ -61,7 +59,6 @@ impl History {
             hour: Recorder::new(HOUR, now_ms),
             evictions: 0,
             compression: VecDeque::new(),
-            flash: FlashReadings::default(),
         }
     }
 
@@ -95,7 +92,6 @@ impl History {
         }
         let cpu_ns = hub.keyspace.compression_stats().cpu_ns;
         self.compression.push_back(CpuReading { at_ns: hub.clock.mono_ns(), cpu_ns });
-        self.flash.record(hub);
     }
 
     /// The CPU time of compression in the last seconds, as a share of one core.
@@ -123,11 +119,6 @@ impl History {
             counts(series).map(|column| column[from..].iter().sum::<u64>() as f64 / seconds);
         let p99_us = series.p99_us[from..].iter().copied().max().unwrap_or(0);
         Load { requests, hits, misses, evictions, errors, p99_us, ..Load::default() }
-    }
-
-    /// The use of the flash tier in the last seconds; `None` without one.
-    pub(crate) fn present_flash(&self, hub: &Hub) -> Option<FlashUse> {
-        self.flash.present(hub, self.present_load().hits)
     }
 }
 

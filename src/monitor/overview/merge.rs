@@ -4,9 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::overview::advice::{advise, describe_use, suggest_rules};
+use crate::overview::advice::{advise, describe_use};
 use crate::overview::checks::{self, CheckedNode};
-use crate::overview::flash;
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::overview::{gain, waits};
@@ -17,7 +16,7 @@ use larder_cluster::slot_table::SlotTable;
 use larder_hub::events;
 use larder_hub::overview::keys::{ROWS_MAX, main_prefixes};
 use larder_hub::overview::model::{
-    Advice, CompressionEffect, Condition, Connect, FlashUse, Load, NodeRow, Overview, PrefixRow, Series,
+    CompressionEffect, Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series,
 };
 use larder_hub::overview::report::Report;
 
@@ -36,8 +35,6 @@ pub(crate) struct OwnView<'a> {
     pub leader: Option<NodeId>,
     /// The forecast for the stop of any node.
     pub stop_obstacle: Option<Obstacle>,
-    /// `None` without a flash tier.
-    pub flash: Option<FlashUse>,
     /// Unix time.
     pub now_ms: u64,
 }
@@ -78,14 +75,6 @@ impl Reports {
             .map(|report| CheckedNode { name: &report.name, setup: &report.setup, disk: report.storage.disk })
             .collect();
         let health = worst_health(&view.health, &current);
-        let advice = match view.flash {
-            Some(tier) => Advice {
-                sentences: flash::describe(&tier),
-                rules: suggest_rules(&prefixes),
-                ..Advice::default()
-            },
-            None => advise(current.iter().map(|report| &report.usage.curve), &prefixes),
-        };
         let mut overview = Overview {
             at_ms: view.now_ms,
             source: current.first().map(|own| own.name.clone()).unwrap_or_default(),
@@ -99,7 +88,6 @@ impl Reports {
             has_names: true,
             total: total_load(&current),
             compression: total_compression(&current),
-            flash: view.flash,
             saved_loads: current.iter().map(|report| report.saved_loads).fold(0, u64::saturating_add),
             recent: sum_series(RECENT, |report| &report.recent),
             hour: sum_series(HOUR, |report| &report.hour),
@@ -112,13 +100,13 @@ impl Reports {
             slow_commands: greatest(&current, |report| &report.slow_commands, |command| command.at_ms),
             clients: greatest(&current, |report| &report.clients, |client| client.per_second),
             checks: checks::run(&checked, view.situation.as_ref(), view.now_ms),
-            advice,
+            advice: advise(current.iter().map(|report| &report.usage.curve), &prefixes),
             prefixes,
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
         overview.checks.splice(..0, checks::check_losses(&overview.events, view.now_ms));
         waits::add_advice(&mut overview.advice, &overview.waits);
-        if overview.advice.curve.is_empty() && view.flash.is_none() {
+        if overview.advice.curve.is_empty() {
             overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
         }
         gain::add_advice(&mut overview.advice, current.iter().map(|report| report.storage.gain));

@@ -7,13 +7,11 @@
 //! - `merge`: the overview from all reports, with the rows of the `nodes`
 //! - `checks`: checks of the setup
 //! - `advice`: the worth of more or less memory, and suggested rules
-//! - `flash`: the fill, the reads and the wear of the flash tier
 //! - `gain`: the memory that compression would save where it is off, and the reasons why it saves no more
 //! - `waits`: the wait timeouts under GUARD, and the advice on them
 
 mod advice;
 mod checks;
-mod flash;
 mod gain;
 mod history;
 mod merge;
@@ -59,7 +57,7 @@ pub fn start_overview(hub: &Arc<Hub>, addresses: &[SocketAddr]) -> io::Result<()
         let tasks = join3(
             record_history(&hub, &history),
             make_reports(&hub, &history),
-            make_overviews(&hub, &history, address),
+            make_overviews(&hub, address),
         );
         runtime.block_on(tasks);
     };
@@ -120,7 +118,7 @@ impl Examination {
     }
 }
 
-async fn make_overviews(hub: &Hub, history: &RefCell<History>, address: Option<SocketAddr>) {
+async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
     let mut reports = Reports::default();
     loop {
         hub.overviews.overview.wanted().await;
@@ -139,7 +137,6 @@ async fn make_overviews(hub: &Hub, history: &RefCell<History>, address: Option<S
             situation: hub.cluster.is_enabled().then(|| status.situation(&view.table)),
             leader: status.leader,
             stop_obstacle: status.situation(&view.table).forecast(Step::StopAny),
-            flash: history.borrow().present_flash(hub),
             now_ms: hub.clock.wall_ms(),
         });
         hub.overviews.overview.publish(RenderedOverview::new(hub, &overview, state, begun_ns));

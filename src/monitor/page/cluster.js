@@ -1,4 +1,4 @@
-// The nodes, the map of the slots with their migrations, and the flash tier of a single server. A node has one colour.
+// The nodes, and the map of the slots with their migrations. A node has the same colour in both.
 
 import { byId, element, renderPanel } from "./dom.js";
 import { NO_VALUE, count, counted, elapsed, hitRatio, latency, percent, short, size, sum } from "./format.js";
@@ -83,42 +83,8 @@ function state(node, nowMs) {
 function memory({ used_bytes, limit_bytes }, { compression: { saved_bytes } }) {
   const holds = saved_bytes > 0 && element("small", {}, `holds ${size(used_bytes + saved_bytes)}`);
   if (limit_bytes === 0) return [size(used_bytes), holds];
-  return [gauge(used_bytes, limit_bytes), holds];
-}
-
-const gauge = (bytes, limitBytes) => [
-  size(bytes),
-  " ",
-  element("span.quiet", {}, `of ${size(limitBytes)}`),
-  bar(bytes / limitBytes),
-];
-
-// Needs the colours of `showNodes`.
-export function showFlash({ nodes: [server], total, flash }) {
-  byId("flash").hidden = !flash;
-  if (!flash) return;
-  const name = () => [label(server), flash.is_failing && element("small.condition", {}, "failing")];
-  const wear = () => [
-    gauge(flash.budget_bytes - flash.budget_left_bytes, flash.budget_bytes),
-    element("small", {}, `${size(flash.written_bytes)} written in all`),
-  ];
-  const columns = [
-    { title: "Name", class: "identity", cell: name },
-    { title: "File", class: "gauge", cell: () => gauge(flash.used_bytes, flash.size_bytes) },
-    { title: "Memory hits/s", class: "number optional", cell: () => short(Math.max(total.hits - flash.hits, 0)) },
-    { title: "Disk hits/s", class: "number optional", cell: () => short(flash.hits) },
-    {
-      title: "Disk read",
-      class: "number optional",
-      cell: () => (flash.read_us > 0 ? latency(flash.read_us) : NO_VALUE),
-    },
-    { title: "Budget spent", class: "gauge", cell: wear },
-  ];
-  renderPanel(
-    "flash",
-    heading("Flash tier"),
-    table(columns, [server], () => ({ class: flash.is_failing && "warning" })),
-  );
+  const limit = element("span.quiet", {}, `of ${size(limit_bytes)}`);
+  return [size(used_bytes), " ", limit, bar(used_bytes / limit_bytes), holds];
 }
 
 // Needs the colours of `showNodes`.

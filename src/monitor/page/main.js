@@ -2,7 +2,7 @@
 
 import { showAdvice } from "./advice.js";
 import { listenToCharts, showCharts } from "./charts.js";
-import { showFlash, showNodes, showSlots } from "./cluster.js";
+import { showNodes, showSlots } from "./cluster.js";
 import { byId } from "./dom.js";
 import { showNames } from "./names.js";
 import { copyCommand } from "./parts.js";
@@ -15,7 +15,6 @@ const PANELS = [
   showWelcome,
   showCharts,
   showNodes,
-  showFlash,
   showSlots,
   showEvents,
   showNames,

@@ -54,15 +54,13 @@ function showBanner({ word, tone }, sentence, details, figures) {
 }
 
 function notes(overview) {
-  const { is_cluster, health, stop_obstacle, checks } = overview;
-  const { total, compression, flash } = overview;
+  const { is_cluster, health, stop_obstacle, checks, total, compression } = overview;
   const sentences = [];
   if (compression.saved_bytes > 0) {
     const plain = size(total.used_bytes + compression.saved_bytes);
-    sentences.push(`${flash ? "Memory" : "The cache"} holds ${plain} in ${size(total.used_bytes)}. `);
+    sentences.push(`The cache holds ${plain} in ${size(total.used_bytes)}. `);
     sentences.push(`Compression takes ${percent(compression.cores)} of a core. `);
   }
-  if (flash) sentences.push(`The flash tier has ${size(flash.used_bytes)} of values. `);
   if (is_cluster && health !== "down") {
     // Unless the cluster is healthy, the headline has the reason already.
     const reason = health === "ok" ? `: ${stop_obstacle}` : "";

@@ -143,7 +143,6 @@ impl Connection {
     #[cold]
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
         self.publish_input_size();
-        let has_cold_reads = self.publish_cold_reads();
         self.use_certificate(worker);
         let has_ticket = self.update_ticket(worker.state.config());
         let client = &self.guard.client;
@@ -153,18 +152,7 @@ impl Connection {
             self.movable.held.is_some() || self.movable.unsent.is_none() && self.has_request();
         client.set(flag::AWAITS_SERVER, awaits_server);
         let has_share = worker.hub.count_client_memory(client, worker.state.config());
-        self.must_report = has_share || has_ticket || has_cold_reads || is_in_handshake || awaits_server;
-    }
-
-    /// Updates the bytes of the client's reads from the flash tier. Returns whether it has any.
-    pub(super) fn publish_cold_reads(&self) -> bool {
-        let published = &self.guard.client.cold_read_bytes;
-        // The session of a blocked client is parked, and keeps its reads.
-        if self.movable.blocked.is_none() {
-            let reads = self.movable.session.cold_reads.as_ref();
-            published.store(reads.map_or(0, |reads| reads.bytes()), Ordering::Relaxed);
-        }
-        published.load(Ordering::Relaxed) != 0
+        self.must_report = has_share || has_ticket || is_in_handshake || awaits_server;
     }
 
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.

@@ -23,7 +23,7 @@ use crate::connection::scratch::{Scratch, reply_buffer};
 use larder_base::limits::MIGRATION_PAUSE_RETRY_MS;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
-use larder_command::core::session::{Closing, ReplyMemory, ReplyMode, Session};
+use larder_command::core::session::{Closing, ReplyMode, Session};
 use larder_command::dispatch::blocking::{self, ParkedCommand};
 use larder_command::dispatch::execute::{CommandOutcome, execute, record_timeout};
 use larder_gateway::{RemoteBlockingCommand, reserve};
@@ -176,15 +176,8 @@ impl Connection {
         scratch.worker.refresh_now();
         self.movable.session = parked.session;
         self.movable.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
-        // Without the memory, the request asks for it again.
-        if let ReplyMemory::AwaitedForReads(bytes) = self.movable.session.reply_memory {
-            self.take_read_memory(&mut scratch.worker, bytes);
-        }
         let mut reply = self.late_reply(scratch.worker.state.config(), parked.reply.proto());
-        let outcome =
-            execute(&mut scratch.worker, &mut self.movable.session, &mut reply, parked.args.as_args());
-        self.must_report |= self.publish_cold_reads();
-        match outcome {
+        match execute(&mut scratch.worker, &mut self.movable.session, &mut reply, parked.args.as_args()) {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
             CommandOutcome::Retry => {
                 let mut placeholder = Session::new(Arc::clone(&self.guard.client), false);

@@ -17,7 +17,7 @@ use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{Closing, ReplyMemory};
-use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, read_ahead};
+use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
 use larder_gateway::GatewayContext;
 use larder_hub::clients::flag;
 use larder_resp::ahead::ScannedRequests;
@@ -44,12 +44,9 @@ impl Connection {
         if self.movable.has_waited && self.stream.has_ended() {
             return NextStep::Close;
         }
-        let has_memory = match self.movable.session.reply_memory {
-            ReplyMemory::Awaited(bytes) => self.take_reply_memory(&mut scratch.worker, bytes),
-            ReplyMemory::AwaitedForReads(bytes) => self.take_read_memory(&mut scratch.worker, bytes),
-            ReplyMemory::Unasked | ReplyMemory::Refused => true,
-        };
-        if !has_memory {
+        if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory
+            && !self.take_reply_memory(&mut scratch.worker, bytes)
+        {
             return self.on_no_input();
         }
         let input = mem::take(&mut self.movable.input);
@@ -151,7 +148,6 @@ impl Connection {
                 },
             };
             if !self.execute_one(&rest[..length], rest.len() - length, args, worker, reply) {
-                self.start_next_reads(&rest[length..], scanned, worker);
                 break;
             }
             rest = &rest[length..];
@@ -160,10 +156,6 @@ impl Connection {
             if reply.pending_bytes() as u64 > reply_bytes_max || length > READ_BYTES || reply.has_permit() {
                 break;
             }
-        }
-        // Reads may have been started for requests that were rejected or queued.
-        if self.movable.session.cold_reads.is_some() && rest.is_empty() {
-            self.movable.session.cold_reads = None;
         }
         self.end_execution(worker, reply, start, hard_bytes);
         self.movable.unsent = unsent;
@@ -186,18 +178,6 @@ impl Connection {
             );
         }
         count
-    }
-
-    /// Starts the reads of the next requests, if one waits for the flash tier. A pipeline then waits for the disk once.
-    #[cold]
-    fn start_next_reads(&mut self, input: &[u8], scanned: &mut ScannedRequests, worker: &WorkerLocal) {
-        if self.movable.session.cold_reads.is_none() {
-            return;
-        }
-        if scanned.scan(input, PREFETCHED_KEYS_MAX) > 0 {
-            read_ahead(worker, &mut self.movable.session, scanned.all(input));
-        }
-        self.must_report |= self.publish_cold_reads();
     }
 
     /// Scans any other input. Returns the length of a request, whose arguments the scanner then has. Otherwise it skips
@@ -301,7 +281,7 @@ impl Connection {
         if input.len() + self.guard.client.queued_bytes.load(Ordering::Relaxed) > READ_BYTES {
             match self.movable.session.claim_copies(&worker.hub, worker.state.config(), args) {
                 ReplyMemory::Unasked => {}
-                ReplyMemory::Awaited(_) | ReplyMemory::AwaitedForReads(_) => return false,
+                ReplyMemory::Awaited(_) => return false,
                 ReplyMemory::Refused => {
                     worker.hub.count_client_eviction(&self.guard.client, self.guard.client.memory_bytes());
                     reply.error(&NO_ROOM);
@@ -318,7 +298,6 @@ impl Connection {
         match (execute_inline(worker, &mut self.movable.session, reply, &args), &mut self.pipeline) {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {
-                self.publish_cold_reads();
                 let args = args.to_owned();
                 hold(&mut self.movable.held, &mut self.movable.session, None, reply);
                 self.block(worker, reply, args);
@@ -342,10 +321,7 @@ impl Connection {
                 }
             }
             (CommandOutcome::Retry, _)
-                if matches!(
-                    self.movable.session.reply_memory,
-                    ReplyMemory::Awaited(_) | ReplyMemory::AwaitedForReads(_)
-                ) =>
+                if matches!(self.movable.session.reply_memory, ReplyMemory::Awaited(_)) =>
             {
                 return false;
             }

@@ -82,7 +82,7 @@ pub(crate) struct Connection {
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
     batched: Option<BatchedInput>,
     backpressure: Backpressure,
-    /// The client may have a share of `maxmemory-clients`, a ticket or reads from the flash tier, or be in its TLS handshake.
+    /// The client may have a share of `maxmemory-clients` or a ticket, or be in its TLS handshake.
     must_report: bool,
     /// The TLS handshake has yet to show whether the client's certificate names a user.
     awaits_certificate: bool,
@@ -343,19 +343,9 @@ impl Connection {
         if timer.as_mut().poll(cx).is_pending() {
             return true;
         }
-        if self.movable.session.awaits_store && self.guard.context.hub.keyspace.has_flash() {
-            self.note_wait_for_disk();
-        }
         // CLIENT PAUSE may have been extended. That is checked before the request is executed.
         self.end_pause();
         false
-    }
-
-    /// A client that still expects its replies closes its sending side right behind its requests. One that closes it later in
-    /// this wait has given up, and its requests are dropped.
-    #[cold]
-    fn note_wait_for_disk(&mut self) {
-        self.movable.has_waited |= !self.movable.input_ended && !self.stream.has_ended();
     }
 
     fn end_pause(&mut self) {

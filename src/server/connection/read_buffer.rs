@@ -318,26 +318,6 @@ impl Connection {
         true
     }
 
-    /// As [`Self::take_reply_memory`], for its reads from the flash tier.
-    #[cold]
-    pub(super) fn take_read_memory(&mut self, worker: &mut WorkerLocal, bytes: usize) -> bool {
-        self.publish_cold_reads();
-        self.movable.session.reply_memory = match self.take_memory(worker, bytes, Purpose::Reads) {
-            Grant::Later => {
-                self.note_wait_for_disk();
-                return false;
-            }
-            Grant::Refused => ReplyMemory::Refused,
-            Grant::Granted => {
-                self.movable.session.cold_reads.get_or_insert_default().granted_bytes = bytes;
-                self.publish_cold_reads();
-                worker.hub.count_client_memory(&self.guard.client, worker.state.config());
-                ReplyMemory::Unasked
-            }
-        };
-        true
-    }
-
     fn take_memory(&mut self, worker: &mut WorkerLocal, bytes: usize, purpose: Purpose) -> Grant {
         self.must_report = true;
         let grant = worker.hub.take_memory(&self.guard.client, &mut self.movable.ticket, bytes, purpose);

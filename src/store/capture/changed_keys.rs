@@ -3,7 +3,6 @@
 //! The replica gets the current value of each such key, not the commands. So the snapshot needs no common moment for
 //! all slots, and a key that changes often is sent once. One replica at a time can follow.
 
-use crate::attributes::AttributesBuf;
 use crate::capture::records::put_attributes;
 use crate::keyspace::Keyspace;
 use crate::table::ValueBuffer;
@@ -114,7 +113,6 @@ impl ShardChanges<'_> {
         let mut changed = Vec::new();
         let mut bytes = 0;
         let mut buffer = ValueBuffer::default();
-        let mut cold_keys = Vec::new();
         if self.keyspace.is_reserved(self.shard) {
             return Ok(changed);
         }
@@ -129,11 +127,6 @@ impl ShardChanges<'_> {
             let found = db.peek_live(&db.table.shard_map.key(&name), now_ms);
             let mut value = Vec::new();
             if let Some(found) = found
-                && let Some(cold) = db.table.cold(db.handle(found))
-            {
-                bytes += cold.plain_bytes();
-                cold_keys.push((changed.len(), cold.detach(), AttributesBuf::from(db.attributes(found))));
-            } else if let Some(found) = found
                 && let Some(plain) = db.plain_value(found, &mut buffer)
             {
                 rdb::encode(plain, dialect, &mut value);
@@ -144,14 +137,6 @@ impl ShardChanges<'_> {
             changed.push(ChangedKey { db: *number, name, value, expires_at_ms });
             if keys.len() == 0 {
                 self.keys.pop();
-            }
-        }
-        drop(guard);
-        for (index, cold, attributes) in cold_keys {
-            // A value that cannot be read counts as evicted.
-            if let Ok(plain) = cold.read() {
-                rdb::encode(plain.as_ref(), dialect, &mut changed[index].value);
-                put_attributes(&mut changed[index].value, attributes.as_attributes());
             }
         }
         Ok(changed)

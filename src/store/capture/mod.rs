@@ -10,14 +10,12 @@
 //! steps         the steps over one slot of one database, and copy-before-write
 //! open_slot     the state of a slot between two steps
 //! records       entries as RDB records, and their buffer
-//! cold_keys     the keys whose values are on the flash tier
 //! field_ttls    the hashes with field TTLs, which not every reader accepts
 //! load          stores the keys of a snapshot
 //! changed_keys  keys that changed since a snapshot, for a Redis that replicates this server
 //! ```
 
 pub mod changed_keys;
-pub mod cold_keys;
 pub mod field_ttls;
 pub mod load;
 pub(super) mod open_slot;

@@ -6,10 +6,9 @@
 
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, AttributesBuf, Freshness};
+use crate::attributes::{Attributes, Freshness};
 use crate::capture::field_ttls::FieldTtlKeys;
 use crate::entry::{FREQUENCY_MAX, Queue};
-use crate::flash::stub::ColdValue;
 use crate::value::rdb::{self, Dialect, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses, and is left out.
@@ -66,16 +65,6 @@ impl KeyMeta<'_> {
     }
 }
 
-/// A key whose value is on the flash tier, and whose record is [appended later](super::cold_keys).
-#[derive(Debug)]
-pub(super) struct ColdKey {
-    pub(super) name: Box<[u8]>,
-    /// It lacks the attributes.
-    pub(super) meta: KeyMeta<'static>,
-    pub(super) attributes: AttributesBuf,
-    pub(super) value: ColdValue,
-}
-
 #[derive(Debug)]
 enum Chunk {
     Encoded(Bytes),
@@ -90,8 +79,6 @@ pub struct RecordBuffer {
     chunk_bytes: usize,
     /// The bytes after the chunks.
     pub(crate) tail: Vec<u8>,
-    /// These count as keys of the buffer already.
-    pub(super) cold_keys: Vec<ColdKey>,
     /// Number of keys since the buffer was created.
     pub keys: u64,
     /// The hashes with field TTLs among them.
@@ -101,9 +88,9 @@ pub struct RecordBuffer {
 }
 
 impl RecordBuffer {
-    /// Size of the items, and of the keys that are no items yet.
+    /// Size of the items.
     pub fn bytes(&self) -> usize {
-        self.chunk_bytes + self.tail.len() + size_of_val(self.cold_keys.as_slice())
+        self.chunk_bytes + self.tail.len()
     }
 
     /// Passes all bytes to `write` in order, and empties the buffer.
@@ -173,18 +160,9 @@ impl RecordBuffer {
         self.push_chunk(Chunk::String(string, dialect));
     }
 
-    /// Adds a key whose value is on the flash tier.
-    pub(crate) fn push_cold(&mut self, meta: KeyMeta<'_>, key: &[u8], value: ColdValue) {
-        let KeyMeta { expires_at_ms, attributes, idle_seconds, counter, raw } = meta;
-        let meta = KeyMeta { expires_at_ms, attributes: Attributes::default(), idle_seconds, counter, raw };
-        self.keys += 1;
-        self.cold_keys.push(ColdKey { name: key.into(), meta, attributes: attributes.into(), value });
-    }
-
     /// Moves the items of `other`, which selects no database, behind these.
     pub(crate) fn append(&mut self, other: Self) {
         self.keys += other.keys;
-        self.cold_keys.extend(other.cold_keys);
         self.field_ttl_keys.merge(other.field_ttl_keys);
         for chunk in other.chunks.into_iter().chain([Chunk::Encoded(other.tail.into())]) {
             self.push_chunk(chunk);

@@ -192,10 +192,6 @@ fn begin_record(
         return None;
     }
     let key = table.key(handle);
-    if let Some(cold) = table.cold(handle) {
-        out.push_cold(meta, key, cold.detach());
-        return None;
-    }
     if let Some(dictionaries) = &open.dictionaries
         && let Some(compressed) = table.compressed(handle)
         && dictionaries.get(compressed.head().dictionary).is_some()

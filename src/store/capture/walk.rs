@@ -57,11 +57,6 @@ impl<'a> SnapshotWalk<'a> {
         walk
     }
 
-    /// The encoding of its plain values.
-    pub fn dialect(&self) -> Dialect {
-        self.dialect
-    }
-
     /// Number of slots that are complete.
     pub fn finished_slots(&self) -> u16 {
         self.next_slot

@@ -11,7 +11,6 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use siphasher::sip::SipHasher13;
 use zstd_safe::{CCtx, CDict, DCtx, DDict};
 
 use super::hot_values::HotAccount;
@@ -85,8 +84,6 @@ pub(crate) struct Dictionary {
     pub(crate) number: u8,
     /// For snapshots. Zstandard does not return its own copy.
     pub(super) content: Box<[u8]>,
-    /// That of the content.
-    pub(crate) checksum: u64,
     tables: DDict<'static>,
     charge: Charge,
 }
@@ -177,14 +174,7 @@ impl Encoder {
     pub(super) fn new(content: &[u8], number: u8, meter: &Arc<Meter>, context_bytes: usize) -> Option<Self> {
         let tables = DDict::try_create(content)?;
         let charge = Charge::new(meter, tables.sizeof() + content.len());
-        let dictionary = Arc::new(Dictionary {
-            number,
-            // The file with the dictionary has CRCs, too, so any change that passes them would pass another one.
-            checksum: SipHasher13::new().hash(content),
-            content: content.into(),
-            tables,
-            charge,
-        });
+        let dictionary = Arc::new(Dictionary { number, content: content.into(), tables, charge });
         let tables = CDict::try_create(content, LEVEL)?;
         let charge = Charge::new(meter, tables.sizeof() + context_bytes);
         Some(Self { dictionary, context_bytes, tables, charge })
@@ -229,7 +219,7 @@ impl Dictionary {
 
     /// Appends the string of `plain_bytes` that a block has. If it has none, this appends nothing and returns false.
     #[inline]
-    pub(crate) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
+    pub(super) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
         let start = out.len();
         out.reserve(plain_bytes);
         let expanded = EXPANSION.with_borrow_mut(|ExpansionContext { zstd, calls, frame }| {

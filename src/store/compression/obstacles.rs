@@ -43,7 +43,7 @@ impl Obstacles {
         let bytes = (table.footprint(handle) as f64 * weight) as u64;
         if db.compressor.is_exempt(table.key(handle)) {
             self.exempt_bytes += bytes;
-        } else if table.compressed(handle).is_none() && table.cold(handle).is_none() {
+        } else if table.compressed(handle).is_none() {
             match plain_bytes(table, handle, &mut Vec::new()) {
                 Some(plain) if plain.len() < PLAIN_BYTES_MIN => {}
                 Some(plain) if plain.len() <= PLAIN_BYTES_MAX => {

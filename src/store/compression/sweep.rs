@@ -30,7 +30,7 @@ pub(super) const TURNOVER_SHARE: usize = 16;
 /// The bytes that are swept for each byte of growth.
 const PACE: usize = 4;
 
-/// The plain bytes of an entry's string or hash. `None` if it has another type, is too long, is on the disk or is damaged.
+/// The plain bytes of an entry's string or hash. `None` if it has another type, is too long or is damaged.
 pub(super) fn plain_bytes<'a>(
     table: &'a EntryTable,
     handle: Handle,
@@ -41,7 +41,6 @@ pub(super) fn plain_bytes<'a>(
     }
     match table.collection(handle) {
         Some(ValueRef::Hash(hash)) => hash.flatten(PLAIN_BYTES_MAX, buffer).then_some(buffer),
-        _ if table.cold(handle).is_some() => None,
         _ => table.string(handle)?.plain_in(buffer),
     }
 }
@@ -228,7 +227,7 @@ impl<'a> Sweeper<'a> {
         if !compressed.expand_into(&mut plain)
             || cursor.verifies && is_hash && Hash::from_flat(&plain).is_none()
         {
-            self.db.evict_entry(handle);
+            self.db.evict_unreadable(handle);
             return SLICE_BYTES;
         }
         let plain_bytes = plain.len();

@@ -24,7 +24,7 @@ const IS_HASH: u32 = IS_OBJECT << 1;
 /// A value counts as at least its plain length divided by this. That bounds the size of a snapshot, and of a copy for a replica.
 pub(crate) const RATIO_MAX: usize = 64;
 /// Dictionaries that a keyspace has at the same time.
-pub(crate) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
+pub(super) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
 /// Longest content in the entry itself. It fits into a cell with any key, expiration and attributes.
 pub(crate) const INLINE_CONTENT_MAX: usize =
     CELL_BYTES_MAX - HEADER_BYTES - INLINE_KEY_MAX - ATTRIBUTES_BYTES_MAX - 2 * size_of::<u64>();
@@ -32,7 +32,7 @@ pub(crate) const INLINE_CONTENT_MAX: usize =
 const _: () = assert!(PLAIN_BYTES_MAX < 1 << LENGTH_BITS);
 
 /// The first bytes of a payload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Head {
     pub(crate) plain_bytes: usize,
     pub(crate) dictionary: u8,
@@ -89,8 +89,8 @@ impl<'a> CompressedValue<'a> {
 
     #[inline]
     pub(super) fn dictionary(self) -> &'a Arc<Dictionary> {
-        self.compressed_values
-            .dictionary(self.dictionary)
+        self.compressed_values.dictionaries[usize::from(self.dictionary)]
+            .as_ref()
             .expect("a database keeps the dictionary of each value")
     }
 
@@ -249,11 +249,6 @@ impl CompressedValues {
             dictionary: head.dictionary,
             is_hash: head.is_hash,
         }
-    }
-
-    /// The dictionary with this number, if a compressed value needs it.
-    pub(crate) fn dictionary(&self, number: u8) -> Option<&Arc<Dictionary>> {
-        self.dictionaries[usize::from(number)].as_ref()
     }
 
     /// The memory that the values would take in addition if they were plain.

@@ -160,7 +160,7 @@ impl Db {
     ) -> Result<(R, KeyOutcome), EditError> {
         let compressed = self.table.compressed_hash(found.handle).ok_or(EditError::WrongType)?;
         let Some(mut value) = compressed.expand_hash().map(Value::Hash) else {
-            self.evict_entry(found.handle);
+            self.evict_unreadable(found.handle);
             return self.edit_new(key, now_ms, edit);
         };
         let copy = std::mem::take(T::of(&mut value).ok_or(EditError::WrongType)?);

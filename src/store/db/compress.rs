@@ -155,13 +155,13 @@ impl Db {
         let result = self.replace_value(key, found, &content, write);
         // No entry refers to the compressed value, and an old entry is as it was.
         if result.is_err() {
-            self.table.release(Belongings { object, compressed: Some(share), stub: None });
+            self.table.release(Belongings { object, compressed: Some(share) });
         }
         result
     }
 
     /// Calls `put` with copies of an entry's key and metadata.
-    pub(super) fn convert(
+    fn convert(
         &mut self,
         handle: Handle,
         put: impl FnOnce(&mut Self, &Key<'_>, Option<Found>, Metadata<'_>) -> Result<(), ArenaFull>,
@@ -172,13 +172,7 @@ impl Db {
         let attributes = copied.as_ref().map(AttributesBuf::as_attributes).unwrap_or_default();
         let key = self.table.shard_map.key(&name);
         let found = self.found(handle);
-        let is_stale = entry::is_marked_stale(self.table.arena.cell(handle));
-        put(self, &key, Some(found), Metadata { expires_at_ms, raw, attributes })?;
-        // The write has removed the mark. Without it, the observers would see the end of the TTL again.
-        if is_stale && let Some(new) = self.table.peek(&key) {
-            self.set_stale_mark(new, expires_at_ms);
-        }
-        Ok(())
+        put(self, &key, Some(found), Metadata { expires_at_ms, raw, attributes })
     }
 
     /// Replaces an entry's value with its compressed form. No observer sees that.
@@ -211,7 +205,7 @@ impl Db {
         })
     }
 
-    /// About the memory that an entry's value would add if it were plain; `None` if the entry is neither compressed nor a stub.
+    /// About the memory that an entry's value would add if it were plain; `None` if the entry is not compressed.
     #[inline]
     pub fn expansion_bytes(&self, found: Found) -> Option<usize> {
         let is_compressed = entry::kind(self.table.arena.cell(self.handle(found))) == EntryKind::Compressed;
@@ -232,7 +226,7 @@ impl Db {
     #[inline(never)]
     fn expand_compressed(&mut self, key: &Key<'_>, found: Found) -> Result<Option<Found>, ArenaFull> {
         let Some(plain) = self.plain_string(found).map(Cow::into_owned) else {
-            self.evict_entry(found.handle);
+            self.evict_unreadable(found.handle);
             return Ok(None);
         };
         // The entry gets the flag `raw`, so that the sweep does not compress it again. Clients see no change, because
@@ -241,9 +235,9 @@ impl Db {
         Ok(self.peek(key))
     }
 
-    /// Evicts an entry whatever the policy, because its value is damaged, or the flash tier has lost or refused it.
+    /// Evicts an entry whose compressed value is damaged, whatever the policy.
     #[cold]
-    pub(crate) fn evict_entry(&mut self, handle: Handle) {
+    pub(crate) fn evict_unreadable(&mut self, handle: Handle) {
         self.remove_entry(self.table.key_hash(handle), handle, Cause::Eviction);
         self.removals.evicted += 1;
     }

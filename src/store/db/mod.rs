@@ -16,7 +16,6 @@
 //! read         look-ups, and all that an entry tells, including its string
 //! put          writes of whole entries
 //! compress     writes of compressed values, and changes of a value's form
-//! spill        moves values to the flash tier and back
 //! string_edit  edits of strings
 //! collections  typed editing of the other values
 //! rename       RENAME, COPY and MOVE
@@ -39,7 +38,6 @@ pub mod put;
 mod read;
 mod remove;
 pub(crate) mod rename;
-mod spill;
 pub mod string_edit;
 
 pub use self::read::{PlainHash, ReadEntry};
@@ -59,7 +57,7 @@ use crate::memory::sparse_slabs::DefragState;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::recent_misses::RecentMisses;
 use crate::observe::registry::ObserverRegistry;
-pub use crate::stored_string::{PlainString, StoredString, unpromoted};
+pub use crate::stored_string::{PlainString, StoredString};
 use crate::table::EntryTable;
 
 /// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers
@@ -279,7 +277,6 @@ impl Db {
         }
         table.objects.validate(objects);
         table.compressed_values.validate(used().filter_map(|handle| table.compressed(handle)));
-        table.stubs.validate(used().filter_map(|handle| table.belongings(handle).stub));
         self.observers.validate(table);
         assert_eq!(with_ttl, self.expiry.entries());
         assert!(

@@ -13,7 +13,6 @@ use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::eviction::eras::is_short;
 use crate::expiry::hash_fields::next_field_expiry_ms;
-use crate::flash::stub::{ColdValue, STUB_BYTES};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
 use crate::memory::object::Object;
@@ -35,7 +34,7 @@ pub(super) enum Write {
     },
     /// Only the expiration is new.
     Expiry,
-    /// The same value is compressed, expanded or spilled. That is no change for any observer.
+    /// The same value is compressed or expanded. That is no change for any observer.
     Form,
 }
 
@@ -71,8 +70,6 @@ pub enum NewValue<'a> {
     String(Cow<'a, [u8]>),
     /// A value of any type, which the store takes over unless it fits into the entry.
     Decoded(Value),
-    /// A value that is on the flash tier.
-    Cold(Box<ColdValue>),
     /// A value that was compressed before a restart.
     Compressed(DetachedValue<'a>),
 }
@@ -83,7 +80,6 @@ impl NewValue<'_> {
         match self {
             Self::String(string) => string.len(),
             Self::Decoded(value) => value.heap_bytes(),
-            Self::Cold(_) => STUB_BYTES,
             Self::Compressed(value) => value.content.len(),
         }
     }
@@ -137,7 +133,6 @@ impl Db {
             }
             NewValue::Decoded(value) => self.put_collection(key, found, value, metadata, write),
             NewValue::Compressed(value) => self.put_restored(key, found, &value, metadata, write),
-            NewValue::Cold(value) => self.put_stub(key, found, &value, metadata, write),
         }
     }
 
@@ -280,12 +275,9 @@ impl Db {
         let marked = AttributesBuf::from(old.attributes).with_rule_ttl();
         let metadata =
             Metadata { expires_at_ms: Some(expires_at_ms), raw: old.raw, attributes: marked.as_attributes() };
-        let value = match self.table.cold(found.handle) {
-            Some(cold) => Some(NewValue::Cold(Box::new(cold.detach()))),
-            None => self.copy_value(found).map(NewValue::Decoded),
-        };
+        let Some(value) = self.copy_value(found) else { return Ok(()) };
         // A new expiration alone would not bring the mark to the replicas.
-        value.map_or(Ok(()), |value| self.put(key, Some(found), value, metadata, now_ms))
+        self.put(key, Some(found), NewValue::Decoded(value), metadata, now_ms)
     }
 
     /// Sets or removes the expiration of an entry. The stale window goes with the expiration.
@@ -318,7 +310,7 @@ impl Db {
     }
 
     #[inline(always)]
-    pub(super) fn put_string(
+    fn put_string(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,

@@ -8,14 +8,12 @@ use crate::attributes::{Attributes, Freshness};
 use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
-use crate::flash::stub::{Cold, Stubs};
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
-use crate::stored_string::unpromoted;
 use crate::table::{ValueBuffer, access_clock};
 use crate::value::hash::{Hash, HashRef};
-use crate::value::{Value, ValueRef, ValueType};
+use crate::value::{ValueRef, ValueType};
 
 /// A fresh entry that a read has found.
 #[derive(Clone, Copy, Debug)]
@@ -26,14 +24,13 @@ pub struct ReadEntry<'a> {
     cell: &'a [u8],
     objects: &'a ObjectTable,
     compressed_values: &'a CompressedValues,
-    stubs: &'a Stubs,
 }
 
 impl<'a> ReadEntry<'a> {
     /// The entry's string; `None` if the value has another type.
     #[inline(always)]
     pub fn string(self) -> Option<StoredString<'a>> {
-        StoredString::of(self.cell, self.objects, self.compressed_values, self.stubs)
+        StoredString::of(self.cell, self.objects, self.compressed_values)
     }
 }
 
@@ -138,7 +135,6 @@ impl Db {
             cell,
             objects: &self.table.objects,
             compressed_values: &self.table.compressed_values,
-            stubs: &self.table.stubs,
         });
         if is_first {
             self.log_first_access(found.handle);
@@ -154,7 +150,6 @@ impl Db {
             cell: self.table.arena.cell(self.handle(found)),
             objects: &self.table.objects,
             compressed_values: &self.table.compressed_values,
-            stubs: &self.table.stubs,
         }
     }
 
@@ -181,19 +176,14 @@ impl Db {
     pub fn hash(&self, found: Found) -> Option<PlainHash<'_>> {
         match self.collection(found) {
             Some(ValueRef::Hash(hash)) => Some(PlainHash::Stored(hash)),
-            _ if self.table.cold(found.handle).is_some_and(Cold::is_hash) => unpromoted(),
             _ => self.table.compressed_hash(self.handle(found))?.read_hash().map(PlainHash::Expanded),
         }
     }
 
-    /// Borrows a value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged. For DEBUG, it waits for a
-    /// value on the disk.
+    /// Borrows a value of any type. A compressed one is expanded into `buffer`; `None` if it is damaged.
     #[inline]
     pub fn plain_value<'a>(&'a self, found: Found, buffer: &'a mut ValueBuffer) -> Option<ValueRef<'a>> {
-        match self.table.cold(self.handle(found)) {
-            Some(cold) => Some(Value::as_ref(buffer.value.insert(cold.detach().read().ok()?))),
-            None => self.table.plain_value(found.handle, buffer),
-        }
+        self.table.plain_value(self.handle(found), buffer)
     }
 
     /// The string that an entry holds; `None` if the value has another type.

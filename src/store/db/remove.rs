@@ -88,16 +88,11 @@ impl Db {
         }
     }
 
-    /// Marks an entry as stale, which the expiry index has under `old_deadline_ms`. No observer sees that.
-    pub(super) fn set_stale_mark(&mut self, handle: Handle, old_deadline_ms: Option<u64>) {
+    fn mark_stale(&mut self, hashed: KeyHash, handle: Handle) {
         entry::mark_stale(self.table.arena.cell_mut(handle));
         self.attribute_index.count_stale_mark();
         self.has_changed = true;
-        self.reschedule_expiry(handle, old_deadline_ms, handle, self.table.deadline_ms(handle));
-    }
-
-    fn mark_stale(&mut self, hashed: KeyHash, handle: Handle) {
-        self.set_stale_mark(handle, None);
+        self.reschedule_expiry(handle, None, handle, self.table.deadline_ms(handle));
         if self.observers.is_active() {
             let key: Box<[u8]> = self.table.key(handle).into();
             self.notify_observers(&Change {

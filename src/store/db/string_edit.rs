@@ -193,7 +193,7 @@ impl Db {
         let new_number = self.table.objects.insert(Object { key: object.key, value, spare_bytes });
         debug_assert_eq!(number, new_number);
         let cell = self.table.arena.cell_mut(self.handle(found));
-        entry::payload_mut(cell)[..size_of::<u32>()].copy_from_slice(&new_number.to_le_bytes());
+        entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
         entry::set_raw(cell);
         entry::clear_cost(cell);
         entry::touch(cell, access_clock(now_ms), self.eviction.eras.now());

@@ -35,7 +35,6 @@ impl Keyspace {
             }
         }
         self.compression.follow_rules(rules);
-        self.reset_hand();
     }
 
     /// Memory of the pinned keys in bytes, including copies. Each shard's part may be off by a KiB.

@@ -267,7 +267,7 @@ impl S3Fifo {
     }
 
     /// Moves a candidate to the end of the main queue.
-    pub(crate) fn keep(&mut self, arena: &mut Arena, handle: Handle, bytes: usize, frequency: u8) {
+    fn keep(&mut self, arena: &mut Arena, handle: Handle, bytes: usize, frequency: u8) {
         self.remove(arena, handle, bytes);
         entry::set_frequency(arena.cell_mut(handle), frequency);
         self.push(arena, Queue::Main, handle, bytes);

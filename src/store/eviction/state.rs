@@ -7,7 +7,6 @@ use super::eras::{Eras, RankScan, is_short};
 use super::policy::Policy;
 use super::s3fifo::S3Fifo;
 use crate::entry::{self, Queue};
-use crate::flash::stub::{STUB_BYTES, is_stub};
 use crate::index::KeyHash;
 use crate::memory::arena::Handle;
 use crate::observe::registry::ObserverRegistry;
@@ -97,11 +96,6 @@ impl EvictionState {
         }
     }
 
-    /// Whether the rules or the present policy, which may evict nothing, keep an entry.
-    pub(crate) fn protects(&self, table: &EntryTable, handle: Handle) -> bool {
-        self.policy == Policy::NoEviction || !self.may_lose(table, handle)
-    }
-
     /// Whether an entry belongs in a queue. A copy does not, because only its primary evicts.
     pub(crate) fn is_evictable(
         &self,
@@ -109,14 +103,9 @@ impl EvictionState {
         observers: &ObserverRegistry,
         handle: Handle,
     ) -> bool {
-        self.may_lose(table, handle) && !observers.is_replica_entry(table, handle)
-    }
-
-    /// Whether the rules and the kind of policy allow the eviction of an entry.
-    #[inline]
-    fn may_lose(&self, table: &EntryTable, handle: Handle) -> bool {
         (!self.policy.is_volatile() || table.expires_at_ms(handle).is_some())
             && !self.is_pinned(table, handle)
+            && !observers.is_replica_entry(table, handle)
     }
 
     /// Whether short keys outlive older ones.
@@ -152,9 +141,7 @@ impl EvictionState {
     ) {
         let bytes = table.footprint(handle);
         let keeps_order = self.keeps_order();
-        // Eras measure the time in which keys are evicted, so a value that will be spilled counts only with its stub.
-        let will_spill = table.stubs.tier.is_some() && table.suits_tier(handle) == Ok(true);
-        self.filled_bytes += if will_spill { table.key(handle).len() + STUB_BYTES } else { bytes };
+        self.filled_bytes += bytes;
         if self.filled_bytes >= FILL_STEP_BYTES && keeps_order {
             self.eras.fill(std::mem::take(&mut self.filled_bytes));
         }
@@ -183,10 +170,6 @@ impl EvictionState {
         new_queue: Queue,
     ) -> bool {
         let queue = entry::queue(table.arena.cell(handle));
-        // Each stub passes here after a change of its TTL or of the rules, and when it moves behind a scan.
-        if is_stub(table.arena.cell(handle)) && self.protects(table, handle) {
-            table.stubs.has_protected = true;
-        }
         if self.scan.is_running() {
             self.include_in_scan(table, handle);
         }

@@ -11,7 +11,6 @@ use crate::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::memory::arena::Handle;
 use crate::observe::change::Cause;
 use larder_base::rng::Rng;
-use larder_flash::Refusal;
 
 /// Victims in a batch, about as many as the cache lines that a core can load at once.
 const VICTIMS_MAX: usize = 16;
@@ -48,7 +47,7 @@ impl<'a> Evictor<'a> {
 
     /// Evicts one entry by the policy, or a batch if the slice wants more bytes. Returns the bytes of their cells and
     /// objects; `None` if no entry may be evicted or the slice has reached a bound. An entry of a paused slot gets another
-    /// turn, and frees nothing. With a flash tier, a victim keeps its key if its value can be spilled.
+    /// turn, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let victims = self.take_victims(rng, slice);
         if victims.is_empty() {
@@ -61,12 +60,6 @@ impl<'a> Evictor<'a> {
             if self.db.observers.is_paused(hashed.slot) {
                 self.db.eviction.queues.push(&mut self.db.table.arena, queue, handle, bytes);
                 self.db.eviction.include_in_scan(&self.db.table, handle);
-                continue;
-            }
-            if self.db.table.stubs.tier.is_some()
-                && let Some(spilled_bytes) = self.spill(Victim { handle, queue, bytes }, slice)
-            {
-                freed += spilled_bytes;
                 continue;
             }
             self.db.eviction.count_if_unread(&self.db.table, handle, queue);
@@ -83,22 +76,6 @@ impl<'a> Evictor<'a> {
             freed += bytes;
         }
         Some(freed)
-    }
-
-    /// Gives a victim another turn if the flash tier takes its value, now or later. Returns about the bytes that this frees.
-    #[inline(never)]
-    fn spill(&mut self, victim: Victim, slice: &EvictionSlice) -> Option<usize> {
-        let Victim { handle, queue, bytes } = victim;
-        // No key of a cleared rank may stay, not even as a stub.
-        if slice.cleared_rank.is_some() || self.db.is_spillable(handle) != Ok(true) {
-            return None;
-        }
-        self.db.eviction.queues.push(&mut self.db.table.arena, queue, handle, bytes);
-        match self.db.spill(handle) {
-            Ok(()) => Some(bytes),
-            Err(Refusal::Behind) => Some(0),
-            Err(Refusal::Unable) => None,
-        }
     }
 
     /// Takes the next victims out of their queues. Their removals then wait for memory together.

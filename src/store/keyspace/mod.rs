@@ -35,7 +35,6 @@ use crate::eviction::policy::Policy;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::Evictor;
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
-use crate::flash::tier::Tier;
 use crate::memory::ledger::Ledger;
 use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::memory::stats::{MemoryUsage, RemovalStats};
@@ -79,7 +78,7 @@ enum DeferredDrop {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backlog {
     None,
-    /// Defragmentation, a sweep, a scan of the stubs, or a queue rebuild after a change of policy. None of them is urgent.
+    /// Defragmentation, a sweep, or a queue rebuild after a change of policy. None of them is urgent.
     Housekeeping,
     /// Expired entries, memory above the limit, or sparse slabs just below it. Without this work, writers must
     /// soon free the memory themselves.
@@ -106,7 +105,6 @@ pub struct Keyspace {
     expiry_delay_ms: AtomicU64,
     pub(super) pinned: PinnedTotal,
     pub(super) compression: Compression,
-    pub(super) flash: OnceLock<Arc<Tier>>,
     /// The simulations of other limits, to which commands report their sampled keys.
     pub curve: Curve,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
@@ -176,7 +174,6 @@ impl Keyspace {
             expiry_delay_ms: AtomicU64::new(0),
             pinned: PinnedTotal::default(),
             compression: Compression::default(),
-            flash: OnceLock::new(),
             curve: Curve::default(),
             active_expire: AtomicBool::new(true),
             keeps_expired: AtomicBool::new(false),
@@ -323,7 +320,7 @@ impl Keyspace {
     /// Resident bytes of all entries and their structures, including free cells. Exact while no command writes.
     pub fn used_bytes(&self) -> u64 {
         let in_shards: i64 = self.shards.iter().map(|shared| shared.used.load(Ordering::Relaxed)).sum();
-        in_shards.max(0) as u64 + self.compression.bytes() + self.flash_buffer_bytes()
+        in_shards.max(0) as u64 + self.compression.bytes()
     }
 
     /// Bytes of free cells, which new entries fill first. Exact while no command writes.
@@ -347,10 +344,8 @@ impl Keyspace {
             shard.eras.cancel_clearing();
             for db in shard.dbs_mut() {
                 db.eviction.set_policy(policy);
-                db.table.stubs.has_protected |= !policy.is_allkeys();
             }
         }
-        self.reset_hand();
     }
 
     /// Whether the policy evicts keys.
@@ -473,7 +468,6 @@ impl Keyspace {
             housekeeping |= Evictor::new(db).rebuild_queues_slice();
         }
         housekeeping |= self.sweep_slice(&mut guard);
-        housekeeping |= self.flash_slice(&mut guard, now_ms, may_remove && !is_reserved);
         // During mass removals, most entries that defragmentation would move are about to be removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);

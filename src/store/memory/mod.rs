@@ -9,7 +9,7 @@
 //! sparse_slabs   selects these slabs
 //! stats          counters for memory and removals
 //! ledger         the accounts of all memory, and the limit
-//! reclaimer      frees memory: it compresses, spills and evicts
+//! reclaimer      frees memory: it compresses and evicts
 //! databases      the part of the limit for the databases 1 to 15 of a cluster node
 //! ```
 

@@ -1,11 +1,10 @@
-//! Frees memory for those who take it from the [ledger](super::ledger). It first compresses, then spills, and then evicts.
+//! Frees memory for those who take it from the [ledger](super::ledger). It first compresses, and then evicts.
 //!
 //! The work of each call is bounded by the bytes that it is for. If that bound is reached first, the taker proceeds, and later
 //! writes and maintenance free the rest. The caller of each method must hold no lock.
 
 use std::sync::atomic::Ordering;
 
-use crate::flash::tier::Tier;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::rounds::VictimSearch;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory, UNPUBLISHED_BYTES_MAX};
@@ -153,9 +152,7 @@ impl<'a> Reclaimer<'a> {
         if !keyspace.evicts() {
             return without_victim();
         }
-        let tier = keyspace.flash.get();
-        let first_shard = self.fuller_shard();
-        let mut search = VictimSearch::new(keyspace, first_shard);
+        let mut search = VictimSearch::new(keyspace, self.fuller_shard());
         let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
         let mut freed = 0;
         for slices_left in (0..slices).rev() {
@@ -163,40 +160,14 @@ impl<'a> Reclaimer<'a> {
             if bytes <= 0 {
                 break;
             }
-            if let Some(tier) = tier {
-                if !self.keep_pace(tier, wanted_bytes) {
-                    break;
-                }
-                if let Some(bytes) = tier.spill_slice(keyspace, first_shard, bytes + batch_bytes, &lock) {
-                    freed += bytes;
-                    continue;
-                }
-            }
             match search.run_slice(bytes + batch_bytes, slices_left == 0, &lock) {
-                Some(bytes) => {
-                    freed += bytes;
-                    if let Some(tier) = tier {
-                        tier.count_evicted(bytes);
-                    }
-                }
+                Some(bytes) => freed += bytes,
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
                 None if search.has_skipped_shards() => break,
                 None => return without_victim(),
             }
         }
         Ok(freed)
-    }
-
-    /// Returns whether the disk can take more. If it is behind, a taker that fits into the overdraft goes on without a victim,
-    /// and any other one waits here.
-    #[inline(never)]
-    fn keep_pace(self, tier: &Tier, wanted_bytes: usize) -> bool {
-        let budget = self.keyspace.ledger.budget();
-        if wanted_bytes == 0 || budget.data + signed(wanted_bytes) <= budget.data_max() {
-            return !tier.flash.is_behind(None);
-        }
-        tier.flash.wait_for_buffer();
-        true
     }
 
     /// The writer's shard, or a random other one if that has fewer free cells. Eviction begins there. So the free cells stay

@@ -160,19 +160,6 @@ fn names_stay_text_and_fit_a_phone() {
 }
 
 #[test]
-fn a_flash_tier_has_a_panel_that_fits_a_phone() {
-    if !has_browser() {
-        return;
-    }
-    let (_server, mut browser) = open_server("127.0.0.1", &["--flash-dir", ".", "--flash-size", "8mb"]);
-    browser.wait_for_text("#flash", "0 B of 8 MB");
-    browser.wait_for_text("#advice", "with a flash tier");
-    browser.act(&["resize", "360"]);
-    assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);
-    assert_eq!(browser.problems(), NO_PROBLEMS);
-}
-
-#[test]
 fn updates_keep_the_selection_and_the_focus() {
     if !has_browser() {
         return;

@@ -16,8 +16,6 @@ mod introspection;
 mod scripts;
 use crate::support::client::Client;
 use crate::support::compression;
-use crate::support::documents::count;
-use crate::support::flash;
 use crate::support::frame::Frame;
 use crate::support::line;
 use crate::support::nightly;
@@ -331,15 +329,6 @@ fn compare_with_flags(family: &'static Family, resp3: bool, flags: &[&str]) {
         let mut run = Run { ours: &ours, theirs: &theirs, resp3, history: VecDeque::new() };
         mismatches.extend(run.sequence(&mut command_generator).err());
     }
-    if flags.contains(&"--debug-spill-all") {
-        let [disk, buffers] =
-            ["flash_disk_reads", "flash_buffer_reads"].map(|field| count(&mut ours.connect(), field));
-        assert!(
-            disk > commands / 50 && buffers == 0,
-            "{}: {disk} reads of the disk, {buffers} of the buffers",
-            family.name
-        );
-    }
     let shown = mismatches.len().min(MISMATCHES_SHOWN);
     assert!(
         mismatches.is_empty(),
@@ -457,22 +446,10 @@ fn hyperloglog_replies_match_redis() {
 
 /// Each family also has the commands for keys of any type.
 #[test]
-fn replies_match_redis_if_every_string_is_compressed() {
-    for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS] {
+fn replies_match_redis_if_every_string_and_hash_is_compressed() {
+    for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS, &families::HASHES] {
         compare_with_flags(family, false, &compression::ALWAYS);
     }
-}
-
-#[test]
-fn replies_match_redis_if_every_string_and_hash_is_on_the_flash_tier() {
-    for family in [&families::STRINGS, &families::BITMAPS, &families::HYPERLOGLOGS] {
-        compare_with_flags(family, false, &[flash::SPILL_ALL, flash::OWN_DIR].concat());
-    }
-    compare_with_flags(
-        &families::HASHES,
-        false,
-        &[flash::SPILL_ALL, flash::OWN_DIR, &compression::ALWAYS].concat(),
-    );
 }
 
 #[test]

@@ -94,24 +94,5 @@ fn the_image_is_small_and_behaves() {
             assert!(first_process.contains(line), "{first_process}");
         }
         assert_eq!(container.stop_with("INT"), "0", "{}", container.logs());
-        drop(container);
-
-        let tier = [
-            "--read-only",
-            "--env",
-            "LARDER_DIR=/data",
-            "--env",
-            "LARDER_FLASH_SIZE=8mb",
-            "--env",
-            "LARDER_DEBUG_SPILL_ALL=yes",
-        ];
-        let container = IsolatedContainer::start(engine, "flash", &tier);
-        assert_eq!(container.reply_to(&["SET", "key", "value"]), "OK");
-        assert_eq!(container.reply_to(&["GET", "key"]), "\"value\"");
-        assert!(
-            container.reply_to(&["INFO", "flash"]).contains("flash_disk_reads:1"),
-            "{}",
-            container.logs()
-        );
     });
 }

@@ -271,7 +271,6 @@ fn wrong_values_are_refused_by_name() {
         ("replica: 3", "replica"),
         ("config: {port: 7000}", "config.port: the chart sets this parameter"),
         ("config: {requirepass: hush}", "config.requirepass: the chart sets this parameter"),
-        ("config: {flash-size: 1gb}", "config.flash-size: the flash tier is for single servers"),
         ("users: {acl: [user a], existingSecret: b}", "are both set"),
     ] {
         let refused = helm(&["template"], values);

@@ -60,8 +60,6 @@ const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
 const INSECURE: &[&str] = &["LarderCertificateExpiring", "LarderLoginsFailing", "LarderReloadFailed"];
 /// The alert for missing targets, which the dashboard's test causes.
 pub const ALONE: &[&str] = &["LarderNoTargets"];
-/// The alert for a flash disk with errors, which another test of the dashboard causes.
-pub const FLASH_FAILING: &[&str] = &["LarderFlashFailing"];
 /// Alerts whose condition is caused in a real cluster. The alerts for effects are silenced by that for their cause.
 pub const CAUSED: &[&[&str]] = &[
     EVICTING,
@@ -83,7 +81,6 @@ pub const CAUSED: &[&[&str]] = &[
     OUTGROWN,
     INSECURE,
     ALONE,
-    FLASH_FAILING,
 ];
 
 /// Flags of all nodes. The rules assume the product's node timeout.

@@ -1,12 +1,10 @@
 //! The Grafana dashboard is valid, and the queries of every panel return data from a cluster under load and
 //! after a migration. Grafana itself is not needed, as the tests send the same queries.
 
-use super::alerts::{ALONE, FLASH_FAILING, Load, flags, ips};
-use super::prometheus::{self, JOB, METRICS_PORT, Prometheus};
-use super::support::client::Client;
+use super::alerts::{ALONE, Load, flags, ips};
+use super::prometheus::{self, JOB, Prometheus};
 use super::support::cluster::Cluster;
 use super::support::deployed::{self, list, string};
-use super::support::server::Server;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -67,12 +65,6 @@ fn panels(dashboard: &Value) -> Vec<&Value> {
         }
     }
     panels
-}
-
-/// The panels that have data only with a flash tier.
-fn flash_panels(dashboard: &Value) -> Vec<&Value> {
-    let row = list(dashboard, "/panels").iter().find(|row| row["title"] == "Flash tier").expect("the row");
-    list(row, "/panels").iter().collect()
 }
 
 /// Checks that panels which are visible together fit into the grid. Returns the height of the lowest edge.
@@ -229,10 +221,7 @@ fn every_panel_has_data() {
     prometheus.wait("a migration is visible", |prometheus| none(silent(prometheus, &named(MOVED), false)));
     cluster.wait_ok();
     prometheus.wait_up(&ips(&cluster));
-    let of_flash = flash_panels(&dashboard);
-    let others: Vec<&Value> =
-        panels(&dashboard).into_iter().filter(|panel| !of_flash.contains(panel)).collect();
-    prometheus.wait("every panel has data", |prometheus| none(silent(prometheus, &others, true)));
+    prometheus.wait("every panel has data", |prometheus| none(silent(prometheus, &panels(&dashboard), true)));
     prometheus.wait("the activity is visible", |prometheus| {
         let some: Vec<String> = named(MOVING)
             .into_iter()
@@ -248,43 +237,4 @@ fn every_panel_has_data() {
     drop(load);
     prometheus.watch(&[]);
     prometheus.wait_for_alerts(ALONE);
-}
-
-/// Reads a value from the flash disk, and writes the next one. The filler is longer than a write buffer, and so pushes it out.
-fn use_the_disk(client: &mut Client) {
-    client.line("GET cold");
-    let turn = client.line("INCR turn").integer();
-    client.check(&format!("SET cold value-{turn}"), "OK");
-    assert_eq!(client.cmd(&["SET", "filler", &format!("{turn:010}").repeat(30_000)]).text(), "OK");
-}
-
-#[test]
-fn a_flash_tier_has_data_and_its_failure_gives_one_alert() {
-    if !prometheus::is_installed() {
-        return;
-    }
-    // The server is no node. It only takes a free address, because Prometheus expects fixed ports.
-    let mut addresses = Cluster::prepare(&[]);
-    let number = addresses.add_address();
-    let ip = addresses.address(number).ip();
-    let flags = format!(
-        "--metrics-bind {ip} --metrics-port {METRICS_PORT} --maxmemory 256mb --compression no --flash-dir . \
-         --flash-size 16mb --flash-daily-writes 1024gb --debug-spill-all yes"
-    );
-    let server = Server::start(&Vec::from_iter(flags.split(' ')));
-    let prometheus = Prometheus::start(ip);
-    prometheus.watch(&[ip]);
-    let mut client = server.connect();
-    let dashboard = deployed::document(DASHBOARD);
-    prometheus.wait("every panel of the tier has data", |prometheus| {
-        use_the_disk(&mut client);
-        none(silent(prometheus, &flash_panels(&dashboard), true))
-    });
-    client.check("DEBUG FLASH-FAULT ERRORS", "OK");
-    prometheus.wait(FLASH_FAILING[0], |prometheus| {
-        use_the_disk(&mut client);
-        let firing = prometheus.firing();
-        if firing.contains(FLASH_FAILING[0]) { Ok(()) } else { Err(format!("{firing:?}")) }
-    });
-    prometheus.wait_for_silenced(&["LarderHealthDegraded"]);
 }

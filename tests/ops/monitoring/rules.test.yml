@@ -283,26 +283,6 @@ tests:
           - {labels: '{alertname="LarderHealthDegraded"}', value: 1}
       - expr: *firing
         eval_time: 41m
-  - name: a flash disk has one error and later fails for half an hour, which gives one alert
-    interval: 1m
-    input_series:
-      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
-      - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
-      - {series: 'larder_flash_failing{job="larder", instance="a:9121"}', values: '0x3 1 1 0x4 1x29 0x30'}
-      - {series: 'larder_health{job="larder", instance="a:9121", status="degraded"}', values: '0x3 1 1 0x4 1x29 0x30'}
-    promql_expr_test:
-      - expr: *ever
-        eval_time: 15m
-      - expr: *firing
-        eval_time: 16m
-        exp_samples:
-          - {labels: '{alertname="LarderFlashFailing", node="cache-a"}', value: 1}
-      - expr: *firing
-        eval_time: 41m
-      - expr: *ever
-        eval_time: 60m
-        exp_samples:
-          - {labels: '{alertname="LarderFlashFailing", node="cache-a"}', value: 1}
   - name: migrations are stuck
     interval: 1m
     input_series:

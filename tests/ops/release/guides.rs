@@ -61,29 +61,6 @@ fn the_package_and_the_archive_install_in_a_fresh_debian() {
 
 #[test]
 #[ignore = "nightly: installs a Debian"]
-fn systemd_runs_a_server_with_a_flash_tier() {
-    if !debian::is_possible() {
-        return;
-    }
-    let Some(program) = static_program() else { return };
-    let packages = build_packages(&program);
-    let network = Network::new(1);
-    let host = Host::boot(&network, 0, packages.path());
-    let script = r#"dpkg --install larder_*.deb
-        sed -i 's/^#flash-size.*/flash-size = "8mb"\ndebug-spill-all = true/' /etc/larder/larder.toml
-        systemctl restart larder
-        larder cli SET key cold-value
-        systemctl restart larder
-        larder cli GET key
-        larder cli INFO flash"#;
-    assert_contains(
-        &host.run(&format!("{REPOSITORY}/target/packages"), script),
-        &["cold-value", "flash_disk_reads:1"],
-    );
-}
-
-#[test]
-#[ignore = "nightly: installs a Debian"]
 fn systemd_runs_a_server_and_a_cluster() {
     if !debian::is_possible() {
         return;

@@ -93,14 +93,10 @@ fn the_package_is_complete_and_its_unit_is_hardened() {
 
     let config = run("root/usr/bin/larder root/etc/larder/larder.toml --print-config");
     assert_contains(&config, &["\ndir = \"/var/lib/larder\"", "\nbind = [\"127.0.0.1\""]);
-    // The examples in the comments are valid, too, for a single server and for a cluster. Their files with secrets do not
-    // exist here.
+    // The examples in the comments are valid, too. Their files with secrets do not exist here.
     run("sed 's/^#\\([a-z]\\)/\\1/; s|/etc/larder/[a-z-]*\"|secret\"|' root/etc/larder/larder.toml >all.toml
         echo 0123456789abcdef0123456789abcdef >secret
-        grep -v ^cluster- all.toml >server.toml
-        root/usr/bin/larder --check-config server.toml
-        grep -v ^flash- all.toml >node.toml
-        root/usr/bin/larder --check-config node.toml");
+        root/usr/bin/larder --check-config all.toml");
 
     // systemd looks for the program, and only warns of an unknown setting.
     let warnings = run(

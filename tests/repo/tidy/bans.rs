@@ -96,8 +96,6 @@ const BANS: &[Ban] = &[
         within: &["src/command"],
         except: &[
             "src/command/core/data.rs",
-            // Only a single server has a flash tier, so there is no ownership to check.
-            "src/command/dispatch/locks/cold_values.rs",
             "src/command/dispatch/locks/hot_reads.rs",
             "src/command/dispatch/locks/mod.rs",
             "src/command/scripting/run_control.rs",

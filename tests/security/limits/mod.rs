@@ -3,7 +3,6 @@
 //! Resident memory stays within `maxmemory`, a quarter and 32 MB. A hostile client gets only errors that name a limit, or is
 //! disconnected. A quiet client at the same entrance, which shares the gateway's links, sees no error.
 
-mod cold_reads;
 mod copies;
 mod fragmentation;
 mod freed_pages;

@@ -68,8 +68,6 @@ proc start_server {options args} {
     }
     catch {exec kill -KILL $pid}
     set ::driver_pids [lrange $::driver_pids 0 end-1]
-    # Each server has its own flash tier, if any, and a file of tests may start dozens.
-    file delete $folder/larder.flash
     set ::tags $tags
     set ::servers [lrange $::servers 0 $depth-1]
     # `run` needs the port of the server in use.

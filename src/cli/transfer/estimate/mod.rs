@@ -30,7 +30,6 @@ use larder_persistence::redis::follow::source::ITEM_MAX_BYTES;
 use larder_rdb::item::Item;
 use larder_rdb::reader::BatchReader;
 use larder_rdb::restart::expand_batch;
-use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::compression::snapshot::Dictionaries;
 use scale::{SampledKey, Scale};
 use summary::Sample;
@@ -107,7 +106,6 @@ fn read_file(path: &Path, report: Report<'_>) -> anyhow::Result<Sample> {
                     scale.add(SampledKey { stratum: 0, db, name: key.name.into(), source_bytes: 0 }, &value);
                 }
                 Item::Unsupported(name) => scale.skip(&format!("type {name}")),
-                Item::Aux(name, _) if *name == *COLD_KEY_FIELD => scale.skip("on the flash tier"),
                 _ => {}
             }
         }

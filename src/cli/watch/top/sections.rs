@@ -99,24 +99,22 @@ pub(crate) fn checks(overview: &Overview, width: usize) -> Lines {
     if body.is_empty() { body } else { section("Checks", body) }
 }
 
-/// A line each for hot keys, compression, the flash tier, saved loads and the advice, as far as there are any.
+/// A line each for hot keys, compression, saved loads and the advice, as far as there are any.
 pub(crate) fn highlights(overview: &Overview, width: usize) -> Lines {
     let room = width.saturating_sub(LABEL_WIDTH);
     let hot_keys = overview.hot_keys.iter().map(|hot| format!("{} ({}/s)", hot.key, count(hot.per_second)));
     // Without a curve, the sentences add nothing to the charts.
     let advice = if overview.advice.curve.is_empty() { None } else { overview.advice.sentences.first() };
     let mut lines = labelled("hot keys", &lines::listed(&hot_keys.collect::<Vec<_>>(), room), NORMAL, width);
-    lines.extend(storage(overview, width));
+    lines.extend(compression(overview, width));
     lines.extend(gain_and_cost_of_guard(overview, width));
     lines.extend(labelled("advice", advice.map_or("", String::as_str), NORMAL, width));
     lines
 }
 
-/// The gain and the cost of compression, if it saves memory, and the use of the flash tier, if there is one.
-pub(crate) fn storage(overview: &Overview, width: usize) -> Lines {
-    let mut lines = labelled("holds", &report::holding(overview).unwrap_or_default(), NORMAL, width);
-    lines.extend(labelled("flash", &report::flash(overview).unwrap_or_default(), NORMAL, width));
-    lines
+/// The gain and the cost of compression, if it saves memory.
+pub(crate) fn compression(overview: &Overview, width: usize) -> Lines {
+    labelled("holds", &report::holding(overview).unwrap_or_default(), NORMAL, width)
 }
 
 /// The loads that GUARD has saved, and its most costly wait timeouts, if any.

@@ -56,7 +56,7 @@ fn first(view: View<'_>) -> Lines {
         return main_column(view, sections::highlights(overview, width));
     }
     let main_width = width - SIDE_WIDTH - COLUMN_GAP;
-    let facts: [Section; 2] = [sections::storage, sections::gain_and_cost_of_guard];
+    let facts: [Section; 2] = [sections::compression, sections::gain_and_cost_of_guard];
     let facts = facts.map(|fact| fact(overview, main_width)).concat();
     let main = main_column(View { width: main_width, ..view }, facts);
     let memory = sections::memory_advice(overview, SIDE_WIDTH);

@@ -10,7 +10,7 @@ use larder_client::endpoint::Endpoint;
 use larder_cluster::health::HealthStatus;
 use larder_hub::events::{Event, EventKind};
 use larder_hub::overview::model::{
-    Advice, Check, Condition, CurvePoint, FlashUse, HotKey, Load, NodeRow, Overview, Series, SlotRun,
+    Advice, Check, Condition, CurvePoint, HotKey, Load, NodeRow, Overview, Series, SlotRun,
 };
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -92,24 +92,6 @@ fn the_first_screen_explains_the_cache() {
         &shown,
         &["■>>>", ">···", "·+++", "+■■■", "c down - - - ···", "no owner ···", "4,096 slots from a to b"],
     );
-}
-
-#[test]
-fn only_a_cache_with_a_flash_tier_has_its_line() {
-    let flash = FlashUse {
-        size_bytes: 200 << 30,
-        used_bytes: 12 << 30,
-        hits: 2.0,
-        read_us: 180,
-        budget_left_bytes: 390 << 30,
-        ..FlashUse::default()
-    };
-    let lines = |flash| super::sections::storage(&Overview { flash, ..overview() }, 80);
-    check(
-        &lines(Some(flash))[0].to_string(),
-        &["12 GB of 200 GB; 2 hits/s, 180 µs a read; 390 GB of writes"],
-    );
-    assert!(lines(None).is_empty());
 }
 
 #[test]

@@ -14,7 +14,6 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::key_spec::{KeySpec, RO};
-use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::object::encoding_name;
 use larder_base::glob;
@@ -27,7 +26,6 @@ use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_schema::Schema;
 use larder_store::db::{Db, ExpiryUpdate, NewString};
-use larder_store::flash::Fault;
 use larder_store::index::scan::ScanCursor;
 use larder_store::key::Key;
 use larder_store::table::ValueBuffer;
@@ -60,17 +58,12 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     row("object", object, 3, "Shows the encoding and size of a value.")
-        .value_use(ValueUse::Always)
         .keys(&[KeySpec::at(2).flags(RO)])
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Simple)
         .finish(),
     row("set-active-expire", set_active_expire, 3, "Enables or disables the active expiration of keys.")
         .args(&[Arg::integer("on")])
-        .reply(Schema::Ok)
-        .finish(),
-    row("flash-fault", flash_fault, 3, "Makes the flash disk fail: ERRORS, FULL, STALL or NONE.")
-        .args(&[Arg::string("fault")])
         .reply(Schema::Ok)
         .finish(),
     row("pause-cron", pause_cron, 3, "Pauses or resumes periodic background work.")
@@ -212,20 +205,6 @@ fn set_active_expire(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
     let on = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     cx.hub.keyspace.set_active_expire(on != 0);
-    cx.reply.ok();
-    Ok(())
-}
-
-fn flash_fault(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    check_allowed(cx)?;
-    let fault = match args[2].to_ascii_lowercase().as_slice() {
-        b"none" => Fault::None,
-        b"errors" => Fault::Errors,
-        b"full" => Fault::Full,
-        b"stall" => Fault::Stall,
-        _ => return Err(Error::Syntax),
-    };
-    cx.hub.keyspace.set_flash_fault(fault);
     cx.reply.ok();
     Ok(())
 }

@@ -86,12 +86,6 @@ const SECTIONS: &[InfoSection] = &[
         write: sections::compression,
     },
     InfoSection {
-        name: "flash",
-        title: "Flash",
-        visibility: SectionVisibility::Always,
-        write: sections::flash,
-    },
-    InfoSection {
         name: "persistence",
         title: "Persistence",
         visibility: SectionVisibility::Always,

@@ -17,7 +17,6 @@ use larder_hub::clients::{Client, flag};
 use larder_hub::memory::allocator;
 use larder_hub::pubsub::SubscriptionKind;
 use larder_hub::stats::errors::ErrorCounts;
-use larder_store::flash::Trouble;
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
@@ -201,40 +200,6 @@ pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     text.field("compression_failed_trainings", stats.failed_trainings);
     text.field("compression_cpu_seconds", format_args!("{:.6}", stats.cpu_ns as f64 / 1e9));
     text.field("compression_unreadable_values", stats.unreadable_values);
-}
-
-pub(super) fn flash(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    let stats = context.cx.hub.keyspace.flash_stats();
-    text.field("flash_enabled", u8::from(stats.is_some()));
-    let Some(stats) = stats else { return };
-    let disk = &stats.disk;
-    let state = match disk.trouble {
-        None => "ok",
-        Some(Trouble::Slow) => "stalled",
-        Some(Trouble::Failing(_)) => "failing",
-        Some(Trouble::Spent) => "spent",
-    };
-    text.field("flash_state", state);
-    text.field("flash_direct_io", u8::from(disk.is_direct));
-    text.field("flash_size_bytes", disk.size_bytes);
-    text.field("flash_used_bytes", stats.stubs.record_bytes);
-    text.field("flash_values", stats.stubs.values);
-    text.field("flash_buffer_bytes", stats.buffer_bytes);
-    text.field("flash_hits", stats.hits);
-    text.field("flash_disk_reads", disk.reads);
-    text.field("flash_buffer_reads", disk.buffer_reads);
-    text.field("flash_blocking_reads", stats.blocking_reads);
-    text.field("flash_read_usec", disk.read_ns / 1000);
-    text.field("flash_spilled_values", disk.spilled_values);
-    text.field("flash_spilled_bytes", disk.spilled_bytes);
-    text.field("flash_reused_values", disk.reused_values);
-    text.field("flash_refused_values", disk.refused_values);
-    text.field("flash_written_bytes", disk.written_bytes);
-    text.field("flash_daily_budget_bytes", disk.daily_bytes);
-    text.field("flash_budget_left_bytes", disk.budget_left_bytes);
-    text.field("flash_read_errors", disk.read_errors);
-    text.field("flash_write_errors", disk.write_errors);
-    text.field("flash_unreadable_values", stats.unreadable_values);
 }
 
 pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {

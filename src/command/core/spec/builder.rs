@@ -6,7 +6,7 @@ use crate::core::spec::flags::{ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUT
 use crate::core::spec::key_spec::{BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS};
 use crate::core::spec::rules::{
     AckRule, AuditRule, BlockingRule, GatewayRule, MultiRule, PopRule, ScriptSource, SecretFinder,
-    SentinelRule, TimeoutArg, ValueUse,
+    SentinelRule, TimeoutArg,
 };
 use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use larder_hub::clients::blocked::WaitKind;
@@ -72,7 +72,6 @@ impl SpecBuilder {
                 runs_while_joining: false,
                 all_shards: false,
                 shares_locks: false,
-                value_use: ValueUse::ByFlags,
                 expansion: None,
                 whole_database: false,
                 follows_database: false,
@@ -297,12 +296,6 @@ impl SpecBuilder {
     /// Allows an administrative command before a cluster node has its first lease.
     pub(crate) const fn runs_while_joining(mut self) -> Self {
         self.spec.runs_while_joining = true;
-        self
-    }
-
-    /// Sets [`Spec::value_use`], for a command whose key flags suggest otherwise.
-    pub(crate) const fn value_use(mut self, value_use: ValueUse) -> Self {
-        self.spec.value_use = value_use;
         self
     }
 

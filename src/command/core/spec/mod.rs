@@ -42,7 +42,7 @@
 //! - `flags`, `category`: command flags and ACL categories
 //! - `key_spec`: the positions of keys, and their flags
 //! - `arg`: the tree of arguments, for the documentation
-//! - `rules`: how transactions, the gateway, replication and the flash tier treat a command
+//! - `rules`: how transactions, the gateway and replication treat a command
 
 pub mod arg;
 mod builder;
@@ -248,7 +248,6 @@ pub struct Spec {
     /// Reads its keys, which are all its arguments or only the first, through `Data::get` and `Data::read_db` alone. So a
     /// [hot key](crate::dispatch::locks::hot_reads) needs only the shared lock.
     pub shares_locks: bool,
-    pub value_use: rules::ValueUse,
     /// The most bytes that the key, its first argument, can gain by a gap, a move or a decompression.
     pub expansion: Option<fn(Args<'_>) -> usize>,
     /// Works on all keys of the session's database, and on no other database.

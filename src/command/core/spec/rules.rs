@@ -1,10 +1,6 @@
 //! How other modules treat a command: in transactions, through the gateway, while blocked, and as a script.
 //! They read these attributes of its spec, never its name.
 
-use std::collections::BTreeSet;
-
-use crate::core::context::Cx;
-
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 
@@ -19,22 +15,6 @@ pub enum MultiRule {
     Exec,
     /// WATCH: runs at once, and binds the next transaction to the slot of its keys.
     Watch,
-}
-
-/// Distinct keys.
-pub type KeyNames = BTreeSet<Box<[u8]>>;
-
-/// Whether a command needs the values of its keys, which may be on the flash tier.
-#[derive(Clone, Copy, Debug)]
-pub enum ValueUse {
-    /// That follows from its group and the flags of each key.
-    ByFlags,
-    Always,
-    Never,
-    /// PERSIST: only if the policy then protects the key, whose value must therefore be in memory.
-    IfProtected,
-    /// SORT: it needs those of other keys. The function names the next ones that are on the disk.
-    Referenced(fn(&Cx<'_>, Args<'_>) -> KeyNames),
 }
 
 /// Nodes on which the gateway runs a command.

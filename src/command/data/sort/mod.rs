@@ -15,7 +15,6 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::category::{DANGEROUS, LIST, SET, SORTEDSET};
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
-use crate::core::spec::rules::{KeyNames, ValueUse};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::sort::pattern::SortPattern;
 use larder_base::limits::REPEATS_MAX;
@@ -40,7 +39,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .hidden_keys(follows_patterns)
-        .value_use(ValueUse::Referenced(cold_keys))
         .complexity("O(N+M*log(M)) where N is the number of elements and M is the number returned.")
         .summary("Sorts the elements of a list, a set or a sorted set, and optionally stores the result.")
         .args(&[
@@ -63,7 +61,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Generic)
         .since("7.0.0")
         .hidden_keys(follows_patterns)
-        .value_use(ValueUse::Referenced(cold_keys))
         .complexity("O(N+M*log(M)) where N is the number of elements and M is the number returned.")
         .summary("Returns the sorted elements of a list, a set or a sorted set.")
         .args(&[Arg::key("key", 0), BY, LIMIT, GET, ORDER, ALPHA])
@@ -115,14 +112,6 @@ fn follows_patterns(args: Args<'_>) -> bool {
         let has_pattern = option.eq_ignore_ascii_case(b"by") || option.eq_ignore_ascii_case(b"get");
         has_pattern && pattern.contains(&b'*')
     })
-}
-
-/// The keys of BY that are on the flash tier, or else those of GET.
-fn cold_keys(cx: &Cx<'_>, args: Args<'_>) -> KeyNames {
-    match SortOptions::parse(args.from_index(2), None, true) {
-        Ok(options) if follows_patterns(args) => run::cold_keys(cx, &cx.data.key(&args[1]), options),
-        _ => KeyNames::new(),
-    }
 }
 
 const BY_DENIED: Error = Error::Fixed(

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use crate::core::data::Data;
-use crate::core::spec::rules::KeyNames;
 use larder_base::num::IntegerText;
 use larder_store::db::PlainHash;
 use larder_store::value::listpack::Element;
@@ -81,9 +80,7 @@ impl<'a> SortPattern<'a> {
 /// Looks up the keys of patterns, and counts hits and misses.
 #[derive(Default)]
 pub(crate) struct Lookups {
-    pub(super) name: Vec<u8>,
-    /// If present, it collects the keys on the flash tier, and nothing is counted.
-    pub(super) cold_keys: Option<KeyNames>,
+    name: Vec<u8>,
 }
 
 impl Lookups {
@@ -106,14 +103,7 @@ impl Lookups {
         let key = data.key(&self.name);
         let db = data.existing_db(&key);
         let found = db.and_then(|db| db.peek_live(&key, data.now_ms()));
-        match &mut self.cold_keys {
-            None => data.count_read(&key, found, false),
-            Some(names) if db?.cold(&key, data.now_ms()).is_some() => {
-                names.insert(key.bytes.into());
-                return None;
-            }
-            Some(_) => {}
-        }
+        data.count_read(&key, found, false);
         let Some(field) = field else {
             return Some(match db?.plain_string(found?)? {
                 Cow::Borrowed(bytes) => TextRef::Bytes(bytes),

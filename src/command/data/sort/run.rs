@@ -4,7 +4,6 @@
 
 use crate::core::context::Cx;
 use crate::core::data::Data;
-use crate::core::spec::rules::KeyNames;
 use crate::data::growth;
 use crate::data::sort::pattern::{Lookups, TextRef};
 use crate::data::sort::{Limit, SortOptions};
@@ -53,7 +52,20 @@ pub(crate) fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) 
     cx.data.get(key);
     let thresholds = cx.thresholds();
     let mut lookups = Lookups::default();
-    let items = select(&cx.data, key, &mut options, Setting::of(cx), &mut lookups)?;
+    let entry = cx.data.existing_db(key).and_then(|db| Some((db, db.peek_live(key, cx.data.now_ms())?)));
+    let value = entry.map(|(db, found)| db.collection(found).ok_or(Error::WrongType)).transpose()?;
+    let is_for_good = options.store.is_some() || cx.session.in_script;
+    if options.as_stored && is_for_good && matches!(value, Some(ValueRef::Set(_))) {
+        // A set has no stable order that a stored list or a script could rely on, so it is sorted by text.
+        options.as_stored = false;
+        options.alpha = true;
+        options.by = None;
+    }
+    let outcome = match value {
+        Some(value) => sort_elements(&cx.data, value, &options, &mut lookups, growth::room_bytes(cx)),
+        None => Ok(Vec::new()),
+    };
+    let items = outcome?;
     let Some(destination) = options.store else {
         write(cx.reply, &cx.data, &items, &options, &mut lookups);
         return Ok(());
@@ -61,56 +73,6 @@ pub(crate) fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) 
     let list = collect(cx, &items, &options, &mut lookups, &thresholds)?;
     drop(items);
     store(cx, destination, list)
-}
-
-/// Sorts without a result, and returns the first keys on the flash tier that the request needs.
-pub(crate) fn cold_keys(cx: &Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> KeyNames {
-    let mut lookups = Lookups { cold_keys: Some(KeyNames::new()), ..Lookups::default() };
-    let items = select(&cx.data, key, &mut options, Setting::of(cx), &mut lookups).unwrap_or_default();
-    if lookups.cold_keys.as_ref().is_some_and(KeyNames::is_empty) {
-        for item in &items {
-            for pattern in &options.gets {
-                lookups.find(&cx.data, *pattern, &item.element);
-            }
-        }
-    }
-    lookups.cold_keys.unwrap_or_default()
-}
-
-/// The circumstances in which a request runs.
-#[derive(Clone, Copy)]
-struct Setting {
-    is_in_script: bool,
-    room_bytes: usize,
-}
-
-impl Setting {
-    fn of(cx: &Cx<'_>) -> Self {
-        Self { is_in_script: cx.session.in_script, room_bytes: growth::room_bytes(cx) }
-    }
-}
-
-/// Returns the requested elements of a key in order.
-fn select<'d>(
-    data: &'d Data<'_>,
-    key: &Key<'_>,
-    options: &mut SortOptions<'_>,
-    setting: Setting,
-    lookups: &mut Lookups,
-) -> Result<Vec<SortItem<'d>>, Error> {
-    let entry = data.existing_db(key).and_then(|db| Some((db, db.peek_live(key, data.now_ms())?)));
-    let value = entry.map(|(db, found)| db.collection(found).ok_or(Error::WrongType)).transpose()?;
-    let is_for_good = options.store.is_some() || setting.is_in_script;
-    if options.as_stored && is_for_good && matches!(value, Some(ValueRef::Set(_))) {
-        // A set has no stable order that a stored list or a script could rely on, so it is sorted by text.
-        options.as_stored = false;
-        options.alpha = true;
-        options.by = None;
-    }
-    match value {
-        Some(value) => sort_elements(data, value, options, lookups, setting.room_bytes),
-        None => Ok(Vec::new()),
-    }
 }
 
 /// Resolves LIMIT for a result of `len` elements.

@@ -6,7 +6,6 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeyFlags, RM, RO, RW, VARIABLE_FLAGS};
-use crate::core::spec::rules::ValueUse;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::string::{find_string, get_string};
@@ -48,7 +47,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RM | DELETE)])
-        .value_use(ValueUse::Always)
         .group(CommandGroup::String)
         .since("9.0.0")
         .complexity("O(N) where N is the length of the value.")

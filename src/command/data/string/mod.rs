@@ -20,7 +20,6 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::compression::CompressedValue;
-use larder_store::db::unpromoted;
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, PlainString, StoredString};
 use larder_store::key::Key;
 use larder_store::memory::size_class::allocated_bytes;
@@ -118,7 +117,6 @@ fn write_string(reply: &mut Reply, value: StoredString<'_>) {
         StoredString::Inline(bytes) => reply.bulk_inline(bytes),
         StoredString::Shared(bytes) => reply.bulk_stored(bytes.clone()),
         StoredString::Compressed(compressed) => write_compressed(reply, compressed),
-        StoredString::Cold(_) => unpromoted().unwrap_or_else(|| reply.null()),
     }
 }
 

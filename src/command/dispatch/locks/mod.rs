@@ -4,10 +4,9 @@
 //! that this node still serves its slot. Before it unlocks them, it queues events and collects the keys that
 //! it has changed.
 //!
-//! The locks are exclusive, except for [`hot_reads`]. Under them, [`cold_values`] brings values from the flash tier into memory,
-//! and [`write_order`] keeps a write that has waited from overtaking a later one.
+//! The locks are exclusive, except for [`hot_reads`]. Under them, [`write_order`] keeps a write that has waited from
+//! overtaking a later one.
 
-pub(crate) mod cold_values;
 pub(crate) mod hot_reads;
 pub(crate) mod write_order;
 

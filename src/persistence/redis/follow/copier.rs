@@ -22,7 +22,6 @@ use larder_rdb::reader::Batch;
 use larder_rdb::skipped::SkippedKeys;
 use larder_rdb::value_dump;
 use larder_resp::args::{Args, OwnedArgs};
-use larder_store::capture::cold_keys::COLD_KEY_FIELD;
 use larder_store::value::rdb::kind;
 
 /// Requests of one pipeline.
@@ -119,9 +118,6 @@ impl<T: ImportTarget> Copier<T> {
                     requests.push(Request { db: 0, slot: None, commands, is_repeatable: true });
                 }
                 (_, Item::Unsupported(name)) => self.skipped.add(&format!("type {name}"), 1),
-                (_, Item::Aux(name, _)) if *name == *COLD_KEY_FIELD => {
-                    self.skipped.add("on the flash tier; import the file of a SAVE instead", 1);
-                }
                 _ => {}
             }
         }
