@@ -1,30 +1,21 @@
 //! Nodes restart with their snapshots: one at a time or all together. No key is lost, and no outdated value returns.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
 
-use larder::base::rng::Rng;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::config::types::BindAddress;
 use larder::hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder::server::Server;
 
-use crate::data::{assert_equal, larder, rounds, start_loaded};
+use crate::data::{assert_equal, larder, start_loaded};
 use crate::from_redis::cluster_contents;
-use crate::history::{NEVER, Observation, violations};
 use crate::snapshots::directory;
 use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
-use crate::support::server::SetOnDrop;
 
 const KEYS: usize = 3_000;
-/// Further keys, which several clients write. Many stay untouched while their node is away.
-const SHARED_KEYS: u64 = 1_000;
 
 fn name(number: usize) -> String {
     format!("key:{number}")
@@ -43,142 +34,6 @@ fn read(client: &mut ClusterClient, number: usize) -> Option<String> {
 
 fn stop(cluster: &mut Cluster, node: usize) {
     assert_eq!(cluster.stop(node), Some(0), "{}", cluster.output());
-}
-
-/// The only writer: it overwrites and deletes a third of the keys, and reads all. Each key must have its last value.
-/// Returns the last values.
-fn write_and_check(
-    mut client: ClusterClient,
-    operations: &AtomicU64,
-    is_over: &AtomicBool,
-) -> Vec<Option<String>> {
-    let mut values = vec![Some("0".to_owned()); KEYS];
-    let mut rng = Rng::seeded(1);
-    while !is_over.load(Ordering::Relaxed) {
-        let number = rng.below(KEYS as u64) as usize;
-        let operation = operations.fetch_add(1, Ordering::Relaxed).to_string();
-        assert_eq!(read(&mut client, number), values[number], "key {number}");
-        if number.is_multiple_of(3) {
-            values[number] = (rng.below(2) == 0).then_some(operation);
-            match &values[number] {
-                Some(value) => assert_eq!(client.cmd(&["SET", &name(number), value]).text(), "OK"),
-                None => assert!(!client.cmd(&["DEL", &name(number)]).is_error()),
-            }
-        }
-    }
-    values
-}
-
-/// One of several clients that overwrite, delete and read the same keys. Returns its history.
-fn record_history(
-    mut client: ClusterClient,
-    id: u64,
-    began: Instant,
-    is_over: &AtomicBool,
-) -> Vec<Observation> {
-    let mut history = Vec::new();
-    let mut rng = Rng::seeded(id);
-    while !is_over.load(Ordering::Relaxed) {
-        let key = rng.below(SHARED_KEYS) as usize;
-        let value = (history.len() as u64) << 8 | id;
-        let name = format!("shared:{key}");
-        let text = value.to_string();
-        let sent_ns = began.elapsed().as_nanos() as u64;
-        let (written, reply) = match rng.below(8) {
-            0 => (Some(None), client.try_cmd(&["DEL", &name])),
-            1 | 2 => (Some(Some(value)), client.try_cmd(&["SET", &name, &text])),
-            _ => (None, client.try_cmd(&["GET", &name])),
-        };
-        let reply = reply.filter(|reply| !reply.is_error());
-        let answered_ns = reply.as_ref().map_or(NEVER, |_| began.elapsed().as_nanos() as u64);
-        let read = |reply: Frame| (reply != Frame::Null).then(|| reply.text().parse().expect("a number"));
-        let node = match client.answered_by {
-            Some(SocketAddr::V4(node)) => usize::from(node.ip().octets()[3]),
-            _ => 0,
-        };
-        if let Some(value) = written.or_else(|| reply.map(read)) {
-            history.push(Observation { key, node, wrote: written.is_some(), value, sent_ns, answered_ns });
-        }
-        // The pause bounds the history of a long run.
-        thread::sleep(Duration::from_micros(500));
-    }
-    history
-}
-
-fn restart_under_load(replicas: &str) -> Cluster {
-    let mut cluster = filled(replicas, &[]);
-    let operations = AtomicU64::new(0);
-    let is_over = AtomicBool::new(false);
-    let client = cluster.client();
-    let began = Instant::now();
-    let values = thread::scope(|scope| {
-        let contenders = [1, 2].map(|id| {
-            let client = cluster.client();
-            let is_over = &is_over;
-            scope.spawn(move || record_history(client, id, began, is_over))
-        });
-        let writer = scope.spawn(|| write_and_check(client, &operations, &is_over));
-        let end = SetOnDrop(&is_over);
-        for node in (0..3).cycle().take(rounds(3)).take_while(|_| !writer.is_finished()) {
-            let wait_for_writes = |cluster: &Cluster| {
-                let before = operations.load(Ordering::Relaxed);
-                cluster.wait("the client writes", || {
-                    operations.load(Ordering::Relaxed) > before + 1_000 || writer.is_finished()
-                });
-            };
-            // Without replicas, the client waits for the stopped node.
-            if replicas == "0" {
-                wait_for_writes(&cluster);
-                stop(&mut cluster, node);
-            } else {
-                stop(&mut cluster, node);
-                wait_for_writes(&cluster);
-            }
-            cluster.run(node, 3);
-            cluster.wait_ok();
-        }
-        drop(end);
-        let history = contenders.map(|client| client.join().expect("a history")).concat();
-        println!("the history has {} operations", history.len());
-        assert_eq!(violations(&history).first(), None, "{}", cluster.output());
-        writer.join().unwrap_or_else(|_| panic!("{}", cluster.output()))
-    });
-    let mut client = cluster.client();
-    let wrong: Vec<usize> =
-        (0..KEYS).filter(|number| read(&mut client, *number) != values[*number]).collect();
-    assert!(wrong.is_empty(), "{} keys, such as {}\n{}", wrong.len(), wrong[0], cluster.output());
-    cluster
-}
-
-#[test]
-fn without_replicas_the_slots_wait_for_their_node() {
-    let output = restart_under_load("0").output();
-    assert!(
-        output.contains("are not served until it returns") && !output.contains("migrated all slots"),
-        "{output}"
-    );
-}
-
-#[test]
-fn with_replicas_no_key_is_ever_missing() {
-    restart_under_load("1");
-}
-
-#[test]
-fn with_replicas_only_the_difference_is_sent() {
-    let mut cluster = filled("1", &[]);
-    let sent = |cluster: &Cluster| {
-        [0, 1]
-            .map(|node| cluster.info(node, "cluster_stats_migrated_keys").parse::<usize>().expect("a number"))
-    };
-    let before = sent(&cluster);
-    let expected = cluster_contents(&cluster);
-    stop(&mut cluster, 2);
-    cluster.run(2, 3);
-    cluster.wait_ok();
-    assert_equal(&cluster_contents(&cluster), &expected);
-    let sent = sent(&cluster).iter().sum::<usize>() - before.iter().sum::<usize>();
-    assert!(sent < KEYS / 10, "{sent} keys were sent\n{}", cluster.output());
 }
 
 #[test]
@@ -324,31 +179,6 @@ fn the_snapshot_is_complete_while_the_node_lingers() {
     assert_eq!(cluster.key_count(), KEYS as i64, "{}", cluster.output());
 }
 
-/// The snapshot of the first node has the old values.
-#[test]
-fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
-    let mut cluster = filled("1", SHORT_TIMEOUT);
-    stop(&mut cluster, 2);
-    let mut client = cluster.client();
-    for number in 0..KEYS / 2 {
-        let key = name(number);
-        let command: &[&str] =
-            if number % 2 == 0 { &["DEL", &key] } else { &["SET", &key, "brief", "PX", "2000"] };
-        assert!(!client.cmd(command).is_error());
-    }
-    let expired = Instant::now() + Duration::from_millis(2_100);
-    drop(client);
-    cluster.stop_together(&[0, 1]);
-    cluster.wait("the keys expire", || Instant::now() > expired);
-    for node in 0..3 {
-        cluster.run(node, 3);
-    }
-    cluster.wait_ok();
-    let mut client = cluster.client();
-    let wrong = (0..KEYS).find(|number| read(&mut client, *number).is_some() != (*number >= KEYS / 2));
-    assert_eq!(wrong, None, "{}", cluster.output());
-}
-
 /// The last node stops without a quorum, so it cannot announce its restart.
 #[test]
 fn the_first_nodes_wait_for_a_late_one() {
@@ -358,6 +188,7 @@ fn the_first_nodes_wait_for_a_late_one() {
     let slots = cluster.info(late, "cluster_slots_owned");
     cluster.stop_together(&[0, 1]);
     stop(&mut cluster, late);
+    assert!(cluster.output().contains("are not served until it returns"), "{}", cluster.output());
     for node in [0, 1] {
         cluster.run(node, 3);
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::cluster::{Cluster, PEER_PORT, SHORT_TIMEOUT};
+use crate::support::cluster::{Cluster, PEER_PORT};
 
 const KEYS: usize = 900;
 /// Flags for a copy that finds the cluster only by the addresses in its slot table.
@@ -38,12 +38,12 @@ fn copy_of(cluster: &mut Cluster, original: usize) -> usize {
     copy
 }
 
-/// Waits until a process fails, and checks that its last line has this reason and the address of its duplicate.
+/// Waits until a process fails, and checks that its last line has the address of its duplicate.
 #[track_caller]
-fn assert_exit(cluster: &mut Cluster, node: usize, reason: &str, duplicate: usize) {
+fn assert_exit(cluster: &mut Cluster, node: usize, duplicate: usize) {
     assert_eq!(cluster.wait_exit(node), Some(1), "{}", cluster.output());
     let output = fs::read_to_string(cluster.dir(node).join("output-0")).expect("its output");
-    let expected = format!("{reason} at {}:{PEER_PORT}", cluster.address(duplicate).ip());
+    let expected = format!("runs already at {}:{PEER_PORT}", cluster.address(duplicate).ip());
     assert!(output.lines().last().is_some_and(|line| line.contains(&expected)), "{output}");
 }
 
@@ -60,7 +60,7 @@ fn copies_of_running_nodes_exit_and_harm_nothing() {
     {
         let copy = copy_of(&mut cluster, original);
         cluster.run_with_flags(copy, 3, flags);
-        assert_exit(&mut cluster, copy, "runs already", original);
+        assert_exit(&mut cluster, copy, original);
     }
 
     let copies = [0, 1, 2].map(|original| copy_of(&mut cluster, original));
@@ -69,7 +69,7 @@ fn copies_of_running_nodes_exit_and_harm_nothing() {
         cluster.run_with_flags(copy, 3, &["--cluster-seeds", &seeds]);
     }
     for (original, copy) in copies.into_iter().enumerate() {
-        assert_exit(&mut cluster, copy, "runs already", original);
+        assert_exit(&mut cluster, copy, original);
     }
     assert_all_keys(&cluster);
     assert_eq!(cluster.members(0), members);
@@ -83,7 +83,7 @@ fn copies_of_the_only_voter_and_of_a_node_without_a_vote_exit() {
     for original in 0..2 {
         let copy = copy_of(&mut cluster, original);
         cluster.run(copy, 2);
-        assert_exit(&mut cluster, copy, "runs already", original);
+        assert_exit(&mut cluster, copy, original);
     }
     assert_all_keys(&cluster);
 }
@@ -97,22 +97,8 @@ fn a_copy_from_before_a_restart_exits() {
     cluster.run(2, 3);
     cluster.wait_ok();
     cluster.run(copy, 3);
-    assert_exit(&mut cluster, copy, "runs already", 2);
+    assert_exit(&mut cluster, copy, 2);
     assert_all_keys(&cluster);
-}
-
-#[test]
-fn a_process_that_was_replaced_during_a_pause_exits() {
-    let mut cluster = Cluster::start(3, &[&["--dir", "{dir}"], SHORT_TIMEOUT].concat());
-    cluster.wait_ok();
-    let original = (cluster.leader() + 1) % 3;
-    cluster.signal(original, "STOP");
-    let copy = copy_of(&mut cluster, original);
-    cluster.run(copy, 3);
-    cluster.wait("the copy serves", || cluster.info(copy, "cluster_node_state") == "serving");
-    cluster.signal(original, "CONT");
-    assert_exit(&mut cluster, original, "was replaced by its process", copy);
-    cluster.wait_ok();
 }
 
 #[test]

@@ -16,9 +16,6 @@ mod format_levels;
 mod formats;
 mod from_redis;
 mod full_disks;
-#[expect(dead_code, reason = "the tests with partitions use the other checks")]
-#[path = "../cluster/partitions/history.rs"]
-mod history;
 mod identity;
 mod import_faults;
 mod late_nodes;

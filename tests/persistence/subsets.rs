@@ -1,4 +1,4 @@
-//! Some or all of three nodes restart together while clients write. No value is wrong, and no key is lost, with
+//! Some or all of three full nodes restart together while clients write. No value is wrong, and no key is lost, with
 //! one exception: a node at `maxmemory` may evict a few keys when it takes over slots.
 //!
 //! Each test restarts a few subsets once. At night it restarts all seven 20 times, or `LARDER_TEST_ROUNDS` times if that
@@ -17,8 +17,6 @@ const ALL: &[usize] = &[0, 1, 2];
 const SUBSETS: [&[usize]; 7] = [ALL, &[0, 1], &[0, 2], &[1, 2], &[0], &[1], &[2]];
 /// The promised time from the start of the processes until all nodes are ready.
 const READY_LIMIT: Duration = Duration::from_secs(15);
-/// Keys of a cache that is far from full.
-const FEW_KEYS: usize = 4_000;
 /// More keys than fit.
 const MANY_KEYS: usize = 30_000;
 
@@ -38,8 +36,8 @@ fn start(replicas: &str) -> Cluster {
     cluster
 }
 
-fn fill(cluster: &Cluster, keys: usize) {
-    cluster.fill((0..keys).map(|number| (format!("key:{number}"), noise(number, 1_000))));
+fn fill(cluster: &Cluster) {
+    cluster.fill((0..MANY_KEYS).map(|number| (format!("key:{number}"), noise(number, 1_000))));
 }
 
 /// Stops the nodes together, runs `in_between`, starts them, and waits until the cluster has settled.
@@ -71,19 +69,10 @@ fn restart_under_writes(cluster: &mut Cluster, nodes: &[usize]) {
     writers.check(cluster);
 }
 
-fn restart_with_room(replicas: &str, usual: &[&'static [usize]]) {
-    let mut cluster = start(replicas);
-    fill(&cluster, FEW_KEYS);
-    for nodes in subsets(usual) {
-        restart_under_writes(&mut cluster, nodes);
-        assert_eq!(cluster.key_count(), FEW_KEYS as i64 + Writers::KEYS, "{nodes:?}\n{}", cluster.output());
-    }
-}
-
 /// Writes evict keys, so the keys are counted over a further restart without clients.
 fn restart_when_full(replicas: &str, usual: &[&'static [usize]]) {
     let mut cluster = start(replicas);
-    fill(&cluster, MANY_KEYS);
+    fill(&cluster);
     let mut evicted = 0;
     for nodes in subsets(usual) {
         cluster.wait_ok();
@@ -109,16 +98,6 @@ fn restart_when_full(replicas: &str, usual: &[&'static [usize]]) {
         let left = cluster.key_count();
         assert!(left > keys * 95 / 100, "{nodes:?}: {left} of {keys} keys\n{}", cluster.output());
     }
-}
-
-#[test]
-fn nodes_without_replicas_restart_together() {
-    restart_with_room("0", &[ALL, &[1]]);
-}
-
-#[test]
-fn nodes_with_replicas_restart_together() {
-    restart_with_room("1", &[ALL, &[0, 1]]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A cluster client for tests.
 
-use super::client::{Client, REPLY_LIMIT};
+use super::client::Client;
 use super::cluster::{LIMIT, PAUSE};
 use super::frame::Frame;
 use larder::base::slot::slot_of;
@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// A client that follows MOVED, remembers the owners of slots, and retries while a node is down.
 pub struct ClusterClient {
@@ -19,29 +19,12 @@ pub struct ClusterClient {
     pub moved: u64,
     /// Nodes that did not answer, or answered CLUSTERDOWN, with the reason.
     pub failures: Vec<String>,
-    /// The node that has sent the last reply with data.
-    pub answered_by: Option<SocketAddr>,
-    reply_limit: Duration,
 }
 
 impl ClusterClient {
     /// A client that first asks these nodes.
     pub fn new(seeds: Vec<SocketAddr>) -> ClusterClient {
-        ClusterClient {
-            seeds,
-            links: HashMap::new(),
-            slots: HashMap::new(),
-            moved: 0,
-            failures: Vec::new(),
-            answered_by: None,
-            reply_limit: REPLY_LIMIT,
-        }
-    }
-
-    /// Treats a node as down if a reply takes longer than `limit`. The command is then repeated, although the
-    /// node may still execute it. Call it before the first command.
-    pub fn limit_replies(&mut self, limit: Duration) {
-        self.reply_limit = limit;
+        ClusterClient { seeds, links: HashMap::new(), slots: HashMap::new(), moved: 0, failures: Vec::new() }
     }
 
     /// Sends a command, follows redirections and retries for [`LIMIT`] at most.
@@ -82,10 +65,7 @@ impl ClusterClient {
                     self.slots.remove(&slot);
                     return None;
                 }
-                _ => {
-                    self.answered_by = Some(to);
-                    return Some(reply);
-                }
+                _ => return Some(reply),
             }
         }
         panic!("{words:?} is redirected in circles");
@@ -94,11 +74,7 @@ impl ClusterClient {
     fn ask(&mut self, to: SocketAddr, words: &[&str]) -> Option<Frame> {
         let link = match self.links.entry(to) {
             Entry::Occupied(link) => link.into_mut(),
-            Entry::Vacant(place) => {
-                let link = Client::connect(to).ok()?;
-                link.limit_reading(self.reply_limit);
-                place.insert(link)
-            }
+            Entry::Vacant(place) => place.insert(Client::connect(to).ok()?),
         };
         link.try_send_raw(&super::client::encode(words)).ok()?;
         link.try_receive().ok()

@@ -153,9 +153,6 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Number of keys that they use.
-    pub const KEYS: i64 = (WRITERS * GROUPS * 4) as i64;
-
     /// Replaces the keys of earlier writers, and starts to write. The cluster needs [`PORTS`].
     pub fn start(cluster: &Cluster) -> Self {
         let progress = Arc::new(Progress::default());

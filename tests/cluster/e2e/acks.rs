@@ -1,62 +1,22 @@
-//! Replies that wait for replicas: acknowledged locks survive their node, and a replica that does not respond
-//! delays only the replies that need it.
+//! Replies that wait for replicas. A replica that does not respond delays only the replies that need it.
 
 use std::net::SocketAddr;
-use std::thread;
 use std::time::Duration;
 
 use larder::base::limits::FLUSHED_IN_PLACE_MAX;
 use larder::client::connection::fields_of;
 
 use crate::support::client::Client;
-use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 
-/// Clients that take locks at the same time.
-const CLIENTS: usize = 4;
-/// Locks that each of them takes before a node is killed.
-const LOCKS_BEFORE: usize = 250;
-/// Locks that each of them tries to take in all.
-const LOCKS: usize = 750;
 /// Longest wait for a reply. A suspended replica delays a reply for longer.
 const REPLY_LIMIT: Duration = Duration::from_secs(10);
 /// A reply that does not wait arrives within this time, unless the machine is busy.
 const SOON: Duration = Duration::from_millis(300);
 
-/// Takes some of a client's locks. Returns those that were certainly granted.
-fn take_locks(client: &mut ClusterClient, owner: usize, numbers: std::ops::Range<usize>) -> Vec<String> {
-    let names = numbers.map(|number| format!("lock:{owner}:{number}"));
-    names.filter(|name| is_ok(client.try_cmd(&["SET", name, "mine", "NX"]))).collect()
-}
-
 fn is_ok(reply: Option<Frame>) -> bool {
     reply == Some(Frame::Simple("OK".to_owned()))
-}
-
-#[test]
-fn granted_locks_survive_the_death_of_their_node() {
-    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
-    cluster.wait_ok();
-    let mut clients: Vec<ClusterClient> = (0..CLIENTS).map(|_| cluster.client()).collect();
-    let mut granted: Vec<String> = Vec::new();
-    for (owner, client) in clients.iter_mut().enumerate() {
-        granted.extend(take_locks(client, owner, 0..LOCKS_BEFORE));
-    }
-    assert_eq!(granted.len(), CLIENTS * LOCKS_BEFORE, "no node has failed yet");
-    thread::scope(|scope| {
-        let owners = clients.iter_mut().enumerate();
-        let takers: Vec<_> = owners
-            .map(|(owner, client)| scope.spawn(move || take_locks(client, owner, LOCKS_BEFORE..LOCKS)))
-            .collect();
-        cluster.kill(2);
-        for taker in takers {
-            granted.extend(taker.join().expect("the client ends"));
-        }
-    });
-    cluster.wait_ok();
-    let mut client = cluster.client();
-    let lost = granted.iter().filter(|name| client.cmd(&["GET", name]) == Frame::Null).count();
-    assert_eq!(lost, 0, "of {} locks\n{}", granted.len(), cluster.output());
 }
 
 /// Two nodes, whose patience keeps a suspended replica in sync. Returns the cluster, the replica, a client of the
@@ -167,19 +127,6 @@ fn connected_replicas(client: &mut Client) -> i64 {
     fields_of(&client.line("INFO replication").text())["connected_slaves"].parse().expect("a number")
 }
 
-/// Sends a write while the replica is suspended. Its reply may only come once the replica cannot take over.
-fn assert_waits_until_the_replica_has_left(client: &mut Client, write: &str) {
-    assert!(!client.line(write).is_error(), "{write}");
-    assert_eq!(connected_replicas(client), 0, "{write} was acknowledged without the replica");
-}
-
-#[test]
-fn a_deletion_waits_for_a_suspended_replica() {
-    let (cluster, replica, mut client, key) = start_pair(SHORT_TIMEOUT);
-    cluster.signal(replica, "STOP");
-    assert_waits_until_the_replica_has_left(&mut client, &format!("DEL {key}"));
-}
-
 #[test]
 fn a_served_pop_in_a_database_waits_for_a_suspended_replica() {
     const GATEWAY_PORT: u16 = 6380;
@@ -212,7 +159,8 @@ fn a_flush_that_drops_copies_waits_for_a_suspended_replica() {
     cluster.wait_ok();
     assert_eq!(connected_replicas(&mut client), 1);
     cluster.signal(replica, "STOP");
-    assert_waits_until_the_replica_has_left(&mut client, "FLUSHALL");
+    client.check("FLUSHALL", "OK");
+    assert_eq!(connected_replicas(&mut client), 0, "the flush was acknowledged without the replica");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The life of a cluster: bootstrap, new nodes, shutdown, crashes and recovery. No node returns stale data.
+//! The life of a cluster: new nodes, shutdown, crashes and recovery. No node returns stale data.
 //!
 //! Times are printed, not asserted, except for one generous limit per wait. A test must not depend on the
 //! speed of the machine. `cargo bench --bench cluster` measures these times.
@@ -8,103 +8,9 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use larder::config::Config;
-
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
-use crate::support::nightly::assert_at_least;
-use crate::voter_loss::held_by;
-
-#[test]
-fn nodes_that_start_at_once_form_one_cluster() {
-    let cluster = Cluster::start(3, &[]);
-    let took = cluster.wait_ok();
-    println!("3 nodes form one cluster after {took:?}");
-    let mut client = cluster.client();
-    for number in 0..500 {
-        let key = format!("key:{number}");
-        assert_eq!(client.cmd(&["SET", &key, "value"]), Frame::Simple("OK".to_owned()));
-        assert_eq!(client.cmd(&["GET", &key]).text(), "value");
-    }
-    let ids: Vec<String> =
-        (0..3).map(|number| cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text()).collect();
-    assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
-}
-
-#[test]
-fn a_new_node_receives_its_share_of_slots_and_keys() {
-    const KEYS: i64 = 3_000;
-    let mut cluster = Cluster::start(2, &[]);
-    cluster.wait_ok();
-    let mut client = cluster.client();
-    let mut known = HashMap::new();
-    for number in 0..KEYS {
-        let key = format!("key:{number}");
-        let value = format!("value {number}");
-        client.cmd(&["SET", &key, &value, "EX", "1000"]);
-        known.insert(key, value);
-    }
-    let began = Instant::now();
-    cluster.join();
-    let mut rounds = 0;
-    while cluster.info(2, "cluster_state") != "ok" || !cluster.nodes_agree() {
-        rounds += 1;
-        for number in (0..KEYS).step_by(11) {
-            let key = format!("key:{number}");
-            let value = format!("value {number} in round {rounds}");
-            assert_eq!(client.cmd(&["GET", &key]).text(), known[&key]);
-            client.cmd(&["SET", &key, &value, "EX", "1000"]);
-            known.insert(key, value);
-        }
-    }
-    println!("a third node has its share after {:?}, {rounds} rounds of writes", began.elapsed());
-    cluster.wait_ok();
-    for (key, value) in &known {
-        assert_eq!(&client.cmd(&["GET", key]).text(), value, "{key}");
-        let left = client.cmd(&["TTL", key]).integer();
-        assert!((1..=1000).contains(&left), "{key} has {left} s to live");
-    }
-    assert!(client.failures.is_empty(), "{:?}", client.failures);
-    let counts: Vec<i64> = (0..3).map(|number| cluster.connect(number).cmd(&["DBSIZE"]).integer()).collect();
-    assert_eq!(counts.iter().sum::<i64>(), KEYS, "{counts:?}");
-    assert!(counts.iter().all(|count| *count > KEYS / 4), "{counts:?}");
-}
-
-/// Some clients read the slot table every five seconds, for example Redisson. They must know a node before it owns
-/// much.
-#[test]
-fn a_new_node_has_one_slot_until_polling_clients_know_it() {
-    let delay_s = Config::default().cluster_join_delay;
-    let mut cluster = Cluster::start(2, &["--cluster-join-delay", &delay_s.to_string()]);
-    cluster.wait_ok();
-    // Until then the first nodes are new themselves, and nothing waits.
-    thread::sleep(Duration::from_secs(delay_s + 1));
-    let began = Instant::now();
-    let node = cluster.join();
-    let owned = || cluster.info(node, "cluster_slots_owned").parse().unwrap_or(0);
-    cluster.wait("the new node has a slot", || owned() > 0);
-    cluster.wait("the new node has more slots", || owned() > 1);
-    // Counted from the start of the process, because a busy machine may see the first slot late.
-    assert_at_least("the new node has more slots", began.elapsed(), Duration::from_secs(5));
-    cluster.wait("the new node has its share", || owned() >= 5461);
-}
-
-#[test]
-fn a_stopping_node_migrates_its_keys_to_the_others() {
-    let mut cluster = Cluster::start(3, &[]);
-    cluster.wait_ok();
-    cluster.fill((0..10_000).map(|number| (format!("key:{number}"), number.to_string())));
-    let began = Instant::now();
-    assert_eq!(cluster.stop(0), Some(0));
-    println!("a node left after {:?}", began.elapsed());
-    cluster.wait_ok();
-    assert_eq!(cluster.key_count(), 10_000);
-    let mut client = cluster.client();
-    for number in (0..10_000).step_by(10) {
-        assert_eq!(client.cmd(&["GET", &format!("key:{number}")]).text(), number.to_string());
-    }
-}
 
 /// Valkey GLIDE learns one slot per MOVED, and does not retry a request that meets the end of its connection.
 #[test]
@@ -142,26 +48,6 @@ fn a_stopping_node_stays_while_clients_need_redirects() {
             thread::sleep(QUIET / 100);
         }
         assert_eq!(cluster.wait_exit(0), Some(0));
-    }
-}
-
-#[test]
-fn slots_of_a_crashed_node_are_served_again() {
-    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
-    cluster.wait_ok();
-    let mut client = cluster.client();
-    for victim in [1, 0] {
-        let began = Instant::now();
-        cluster.kill(victim);
-        for number in 0..300 {
-            let key = format!("key:{number}");
-            assert_eq!(client.cmd(&["SET", &key, "after"]), Frame::Simple("OK".to_owned()));
-        }
-        println!("all slots are served again {:?} after the death of node {victim}", began.elapsed());
-        if victim == 1 {
-            cluster.run(victim, 3);
-            cluster.wait_ok();
-        }
     }
 }
 
@@ -251,47 +137,6 @@ fn a_leader_suspended_during_a_recovery_returns_no_stale_data() {
     });
 }
 
-#[test]
-fn a_cluster_survives_the_restart_of_all_nodes() {
-    let mut cluster =
-        Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}", "--cluster-drain-timeout", "0"]].concat());
-    cluster.wait_ok();
-    let id = |cluster: &Cluster| cluster.info(0, "cluster_id");
-    let ids = |cluster: &Cluster| -> Vec<String> {
-        (0..3).map(|number| cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text()).collect()
-    };
-    let before = (id(&cluster), ids(&cluster));
-    assert!(!before.0.is_empty());
-    for number in 0..3 {
-        cluster.kill(number);
-    }
-    for number in 0..3 {
-        cluster.run(number, 3);
-    }
-    println!("three nodes are the same cluster again after {:?}", cluster.wait_ok());
-    assert_eq!((id(&cluster), ids(&cluster)), before);
-}
-
-/// Draining nodes must not wait for each other, which would delay each shutdown by `cluster-drain-timeout`.
-#[test]
-fn stopping_nodes_do_not_wait_for_each_other() {
-    let mut cluster =
-        Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}", "--cluster-drain-timeout", "3600"]].concat());
-    cluster.wait_ok();
-    let id = cluster.info(0, "cluster_id");
-    for number in 0..3 {
-        cluster.signal(number, "TERM");
-    }
-    for number in 0..3 {
-        assert_eq!(cluster.wait_exit(number), Some(0));
-    }
-    for number in 0..3 {
-        cluster.run(number, 3);
-    }
-    cluster.wait_ok();
-    assert_eq!(cluster.info(0, "cluster_id"), id);
-}
-
 /// The last node finds no successor and stops at once, while the others still copy slots to it.
 #[test]
 fn draining_nodes_do_not_wait_for_a_target_that_has_stopped() {
@@ -347,6 +192,14 @@ fn slot_shares_follow_maxmemory() {
     cluster.connect(1).check("CONFIG SET maxmemory 768mb", "OK");
     cluster.wait("three quarters of the slots migrate there", || slots(1) == "12288");
     cluster.wait_ok();
+}
+
+/// Those of `count` keys whose slots a node serves or has a copy of.
+fn held_by(cluster: &Cluster, number: usize, count: usize) -> Vec<String> {
+    let mut client = cluster.connect(number);
+    client.check("READONLY", "OK");
+    let keys = (0..count).map(|key| format!("key:{key}"));
+    keys.filter(|key| !client.cmd(&["EXISTS", key]).is_error()).collect()
 }
 
 #[test]

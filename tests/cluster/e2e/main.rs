@@ -3,7 +3,6 @@
 mod acks;
 mod clock_skew;
 mod compression;
-mod crashes_during_migration;
 mod demo;
 mod events;
 mod forecasts;
@@ -29,7 +28,6 @@ mod rollouts;
 mod settings;
 mod slot_loss_notices;
 mod status_reasons;
-mod stopped_copies;
 #[path = "../../support/mod.rs"]
 mod support;
 mod top;

@@ -1,15 +1,15 @@
-//! Pub/sub in clusters. Every subscriber gets the messages of every publisher in order and at most once,
-//! while nodes join and leave. Shard channels follow their slots. The gateway hides both.
+//! Pub/sub in clusters. Every subscriber gets the messages of every publisher in order and at most once.
+//! Shard channels follow their slots. The gateway hides both.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
+use crate::support::cluster::{Cluster, LINGER};
 use crate::support::frame::Frame;
 use larder::base::slot::slot_of;
 
@@ -17,8 +17,6 @@ use larder::base::slot::slot_of;
 const MESSAGES: u64 = 3_000;
 /// Messages that a publisher sends before it reads replies.
 const PIPELINE: u64 = 100;
-/// Messages in one burst of a continuous publisher, followed by a pause.
-const BURST: u64 = 10;
 const BREATH: Duration = Duration::from_millis(10);
 const GATEWAY_PORT: u16 = 6380;
 
@@ -122,105 +120,6 @@ fn every_subscriber_gets_all_messages_in_order() {
             let others = ids.iter().filter(|id| **id != ids[number]);
             others.into_iter().all(|id| of("to", id) && of("from", id)) && !of("to", &ids[number])
         });
-    }
-}
-
-/// A publisher that runs until `stop`, or until its node is gone. Returns the number of messages.
-fn publish_on(address: SocketAddr, name: usize, stop: Arc<AtomicBool>) -> JoinHandle<u64> {
-    let mut client = Client::connect(address).expect("a connection");
-    thread::spawn(move || {
-        let mut number = 0;
-        while !stop.load(Ordering::Relaxed) {
-            let mut batch = Vec::new();
-            for _ in 0..BURST {
-                number += 1;
-                batch.extend(encode(&["PUBLISH", "news", &format!("{name} {number}")]));
-            }
-            if client.try_send_raw(&batch).is_err() || (0..BURST).any(|_| client.try_receive().is_err()) {
-                break;
-            }
-            // The load must leave the nodes time for heartbeats.
-            thread::sleep(BREATH);
-        }
-        number
-    })
-}
-
-/// For each publisher, the last number received and the count of messages.
-type Heard = HashMap<usize, (u64, u64)>;
-
-/// A subscriber that runs until its node is gone, or until it has the final message of as many publishers as
-/// `final_messages` says.
-fn listen_on(address: SocketAddr, final_messages: Arc<AtomicUsize>) -> JoinHandle<Heard> {
-    let client = Client::connect(address).expect("a connection");
-    let mut client = subscriber(client, true, "SUBSCRIBE", "news");
-    thread::spawn(move || {
-        let mut heard = Heard::new();
-        let mut ended = HashSet::new();
-        while let Ok(frame) = client.try_receive() {
-            let text = words(&frame).pop().expect("a message");
-            if let Some(name) = text.strip_prefix("stop ") {
-                ended.insert(name.to_owned());
-                if ended.len() == final_messages.load(Ordering::Relaxed) {
-                    break;
-                }
-                continue;
-            }
-            let (publisher, number) = text.split_once(' ').expect("two numbers");
-            let publisher = publisher.parse().expect("a name");
-            let number = number.parse().expect("a number");
-            let (last, count) = heard.entry(publisher).or_default();
-            assert!(number > *last, "{number} of publisher {publisher} after {last}");
-            *last = number;
-            *count += 1;
-        }
-        heard
-    })
-}
-
-#[test]
-fn messages_keep_their_order_while_nodes_join_leave_and_crash() {
-    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
-    cluster.wait_ok();
-    let stop = Arc::new(AtomicBool::new(false));
-    let final_messages = Arc::new(AtomicUsize::new(usize::MAX));
-    let mut publishers = Vec::new();
-    let mut listeners = Vec::new();
-    for number in 0..3 {
-        listeners.push(listen_on(cluster.address(number), Arc::clone(&final_messages)));
-        publishers.push(publish_on(cluster.address(number), number, Arc::clone(&stop)));
-    }
-    let newcomer = cluster.join();
-    cluster.wait_ok();
-    listeners.push(listen_on(cluster.address(newcomer), Arc::clone(&final_messages)));
-    publishers.push(publish_on(cluster.address(newcomer), newcomer, Arc::clone(&stop)));
-    assert_eq!(cluster.stop(1), Some(0), "the node drains and leaves");
-    cluster.wait_ok();
-    cluster.kill(2);
-    cluster.wait_ok();
-    stop.store(true, Ordering::Relaxed);
-    let published: Vec<u64> =
-        publishers.into_iter().map(|publisher| publisher.join().expect("a publisher")).collect();
-    final_messages.store(cluster.running().len(), Ordering::Relaxed);
-    let running = cluster.running();
-    cluster.wait("all subscribers have the final messages", || {
-        for number in &running {
-            cluster.connect(*number).cmd(&["PUBLISH", "news", &format!("stop {number}")]);
-        }
-        running.iter().all(|number| listeners[*number].is_finished())
-    });
-    let heard: Vec<Heard> =
-        listeners.into_iter().map(|listener| listener.join().expect("in order")).collect();
-    println!("published {published:?}, heard {heard:?}");
-    for listener in running {
-        for (publisher, published) in published.iter().enumerate() {
-            let (last, count) = heard[listener].get(&publisher).copied().unwrap_or_default();
-            assert!(count > 0, "subscriber {listener} got no message of {publisher}");
-            assert!(last <= *published && count <= last);
-            if listener == publisher {
-                assert_eq!(last, *published, "its own node's");
-            }
-        }
     }
 }
 

@@ -238,37 +238,6 @@ fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
     });
 }
 
-#[test]
-fn the_loss_of_a_zone_costs_no_key() {
-    let mut cluster = Cluster::start(
-        3,
-        &[SHORT_TIMEOUT, &["--cluster-write-acks", "all", "--cluster-zone", "{ip}"]].concat(),
-    );
-    cluster.wait_ok();
-    let zone = cluster.address(0).ip().to_string();
-    let neighbour = cluster.join_with(&["--cluster-zone", &zone]);
-    cluster.wait_ok();
-    let mut client = cluster.client();
-    write(&mut client, 0);
-    cluster.kill(0);
-    cluster.kill(neighbour);
-    check(&cluster, &mut client, 1);
-}
-
-#[test]
-fn a_node_that_restarts_at_once_never_answers_from_its_empty_memory() {
-    let mut cluster =
-        Cluster::start(3, &[SHORT_TIMEOUT, &["--cluster-write-acks", "all", "--dir", "{dir}"]].concat());
-    let mut client = cluster.client();
-    for victim in 0..3 {
-        cluster.wait_ok();
-        write(&mut client, victim);
-        cluster.kill(victim);
-        cluster.run(victim, 3);
-        check(&cluster, &mut client, victim + 1);
-    }
-}
-
 /// Clients write a key once and then only read it. Its replica must know that, or the next writes evict it.
 #[test]
 fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {

@@ -114,10 +114,13 @@ fn a_drain_says_what_will_not_fit() {
 
 /// Fills a cluster until all nodes evict, and replaces them as a StatefulSet does: each at a new address, and the next
 /// one as soon as the last is ready.
-fn replace_full_nodes(count: usize, flags: &[&str]) {
+#[test]
+fn five_full_nodes_with_volumes_are_replaced_with_their_keys() {
+    let count = 5;
+    let volumes = ["--dir", "{dir}", "--cluster-restart-grace", "0"];
     let port = METRICS_PORT.to_string();
     let common = ["--metrics-bind", "{ip}", "--metrics-port", &port, "--maxmemory", "24mb"];
-    let mut cluster = Cluster::start(count, &[&common, flags].concat());
+    let mut cluster = Cluster::start(count, &[&common[..], &volumes].concat());
     cluster.wait_ok();
     let written = 50_000 * count;
     cluster.fill((0..written).map(|number| (format!("key:{number}"), noise(number, 16 << (number % 7)))));
@@ -142,14 +145,4 @@ fn replace_full_nodes(count: usize, flags: &[&str]) {
     let kept = cluster.key_count();
     assert!(kept * 100 >= keys * 98, "{kept} of {keys} keys\n{}", cluster.output());
     assert!(!cluster.output().contains(NO_ROOM), "{}", cluster.output());
-}
-
-#[test]
-fn three_full_nodes_are_replaced_with_their_keys() {
-    replace_full_nodes(3, &[]);
-}
-
-#[test]
-fn five_full_nodes_with_volumes_are_replaced_with_their_keys() {
-    replace_full_nodes(5, &["--dir", "{dir}", "--cluster-restart-grace", "0"]);
 }

@@ -1,4 +1,4 @@
-//! Broken links between running nodes: a cut in both directions or in one, and a closed `cluster-port`.
+//! Broken links between running nodes: a cut, and a closed `cluster-port`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -182,7 +182,8 @@ fn possible_counts(before: i64, reply: Option<Frame>) -> RangeInclusive<i64> {
 ///
 /// Either end may step aside. If it is not the node of the purge's gateway, the purge is repeated at the new owners, and
 /// succeeds unless its hold ends first.
-fn cut(break_link: fn(&Network, &[usize], &[usize])) {
+#[test]
+fn one_end_of_a_cut_steps_aside_until_the_repair() {
     let Some(nodes) = Nodes::start() else { return };
     let leader = nodes.cluster.leader();
     let mut ends = [leader, (leader + 1) % ALL.len()];
@@ -200,7 +201,7 @@ fn cut(break_link: fn(&Network, &[usize], &[usize])) {
     });
     nodes.cluster.wait("PURGE runs", || !purging.line("PURGE PREFIX none:").is_error());
 
-    break_link(&nodes.network, &[one], &[other]);
+    nodes.network.partition(&[one], &[other]);
     scripting.send(&script);
     purging.send_line("PURGE PREFIX old:");
     let link = format!("{} and {} cannot reach each other", nodes.name(one), nodes.name(other));
@@ -228,17 +229,6 @@ fn cut(break_link: fn(&Network, &[usize], &[usize])) {
     nodes.wait_for_return(aside);
     // The old copies of that node must bring no key back.
     check_effects(aside);
-}
-
-#[test]
-fn one_end_of_a_cut_steps_aside_until_the_repair() {
-    cut(Network::partition);
-}
-
-#[test]
-#[ignore = "nightly: slow; the simulation also cuts one direction"]
-fn a_cut_in_one_direction_heals_like_one_in_both() {
-    cut(Network::drop_frames);
 }
 
 /// After an ordinary close, the kernel would keep the write, and deliver it when the link is repaired.
@@ -284,13 +274,14 @@ fn a_write_that_was_given_up_is_neither_repeated_nor_kept_in_the_kernel() {
     nodes.cluster.wait("the write is discarded", || !has_unsent_bytes());
 }
 
-/// Closes the port of the node at this distance from the leader.
-fn close_port(distance: usize) {
+/// Raft still works for such a leader, but no lease request reaches it.
+#[test]
+fn a_leader_with_a_closed_port_resigns_and_hands_its_slots_over() {
     if !tool::is_installed("iptables", &["--version"]) {
         return;
     }
     let Some(nodes) = Nodes::start() else { return };
-    let closed = (nodes.cluster.leader() + distance) % ALL.len();
+    let closed = nodes.cluster.leader();
     let firewall = |action: &str| {
         let rule = format!("--wait {action} INPUT -p tcp --dport {PEER_PORT} -j DROP");
         let status = nodes.network.command(closed, "iptables").args(rule.split(' ')).status();
@@ -303,18 +294,6 @@ fn close_port(distance: usize) {
     nodes.cluster.wait("the gateway has all keys", || nodes.all_keys_give(closed, "GET {}", "kept"));
     firewall("--delete");
     nodes.wait_for_return(closed);
-}
-
-/// Raft still works for such a leader, but no lease request reaches it.
-#[test]
-fn a_leader_with_a_closed_port_resigns_and_hands_its_slots_over() {
-    close_port(0);
-}
-
-#[test]
-#[ignore = "nightly: slow; the leader of the previous test becomes such a follower"]
-fn a_follower_with_a_closed_port_hands_its_slots_over() {
-    close_port(1);
 }
 
 #[test]

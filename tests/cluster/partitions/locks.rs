@@ -1,8 +1,4 @@
-//! Locks by `SET lock NX PX`, taken continuously by clients on both sides of a network partition.
-//!
-//! Without replicas, a lock vanishes with its node. The other side may then grant it again before it expires.
-//! This is the only permitted way to two holders: first by the lost node, then by a remaining one. No other
-//! pair of grants may overlap, and with replicas none at all.
+//! Locks by `SET lock NX PX`, taken continuously by clients at all nodes. No two grants of a lock may overlap.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +12,7 @@ use crate::support::frame::Frame;
 use crate::support::namespaces::Network;
 
 /// Number of locks that all clients want.
-pub const LOCKS: usize = 1_000;
+const LOCKS: usize = 1_000;
 /// Lifetime of a lock: longer than a failover, short enough for many grants in a test.
 const LIFETIME: Duration = Duration::from_secs(8);
 /// Resolution of expiration times. They are whole milliseconds, and the clock is read once for several
@@ -30,16 +26,14 @@ const AGAIN: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     pub lock: usize,
-    /// The node that granted it.
-    pub node: usize,
     /// When the request was sent, in ns.
     pub sent_ns: u64,
     /// When the reply arrived, in ns.
     pub answered_ns: u64,
 }
 
-/// Pairs of conflicting grants of one lock. The nodes in `lost` lost all their locks once.
-pub fn conflicting_grants(grants: &[Grant], lost: &[usize]) -> Vec<(Grant, Grant)> {
+/// Pairs of conflicting grants of one lock.
+pub fn conflicting_grants(grants: &[Grant]) -> Vec<(Grant, Grant)> {
     let mut by_lock: BTreeMap<usize, Vec<Grant>> = BTreeMap::new();
     for grant in grants {
         by_lock.entry(grant.lock).or_default().push(*grant);
@@ -51,8 +45,7 @@ pub fn conflicting_grants(grants: &[Grant], lost: &[usize]) -> Vec<(Grant, Grant
             let first = pair[0];
             let second = pair[1];
             let ran_out = second.answered_ns >= first.sent_ns + (LIFETIME - GRAIN).as_nanos() as u64;
-            let went_with_its_node = lost.contains(&first.node) && !lost.contains(&second.node);
-            if !ran_out && !went_with_its_node {
+            if !ran_out {
                 found.push((first, second));
             }
         }
@@ -99,7 +92,7 @@ impl LockClients {
                     link = Some(client);
                     if is_granted {
                         let answered_ns = began.elapsed().as_nanos() as u64;
-                        let grant = Grant { lock, node, sent_ns, answered_ns };
+                        let grant = Grant { lock, sent_ns, answered_ns };
                         grants.lock().expect("no client panicked").push(grant);
                     }
                 }
@@ -107,11 +100,6 @@ impl LockClients {
         };
         let threads = cluster.running().into_iter().map(start).collect();
         LockClients { is_over, grants, threads }
-    }
-
-    /// Number of grants so far.
-    pub fn granted(&self) -> usize {
-        self.grants.lock().expect("no client panicked").len()
     }
 
     /// Stops the clients. Returns all grants.
@@ -135,30 +123,14 @@ fn take(client: &mut Client, lock: usize) -> Option<bool> {
 mod tests {
     use super::{GRAIN, Grant, LIFETIME, conflicting_grants};
 
-    fn grant(node: usize, sent_ns: u64) -> Grant {
-        Grant { lock: 0, node, sent_ns, answered_ns: sent_ns + 1 }
+    fn grant(sent_ns: u64) -> Grant {
+        Grant { lock: 0, sent_ns, answered_ns: sent_ns + 1 }
     }
 
     #[test]
-    fn locks_have_one_holder_unless_expired_or_lost_with_their_node() {
+    fn a_second_grant_conflicts_until_the_lock_has_expired() {
         let later = (LIFETIME - GRAIN).as_nanos() as u64;
-        assert_eq!(conflicting_grants(&[grant(1, 0), grant(1, later)], &[]), []);
-        assert_eq!(conflicting_grants(&[grant(1, 0), grant(2, 10)], &[1]), []);
-        assert_eq!(
-            conflicting_grants(&[grant(1, 0), grant(1, later - 2)], &[1]).len(),
-            1,
-            "the lock had not expired"
-        );
-        assert_eq!(conflicting_grants(&[grant(1, 0), grant(2, 10)], &[]).len(), 1, "no node was lost");
-        assert_eq!(
-            conflicting_grants(&[grant(2, 0), grant(1, 10)], &[1]).len(),
-            1,
-            "a lost node grants it again"
-        );
-        assert_eq!(
-            conflicting_grants(&[grant(1, 0), grant(2, 10), grant(2, 20)], &[1]).len(),
-            1,
-            "two grants by one side"
-        );
+        assert_eq!(conflicting_grants(&[grant(0), grant(later)]), []);
+        assert_eq!(conflicting_grants(&[grant(0), grant(later - 2)]).len(), 1);
     }
 }

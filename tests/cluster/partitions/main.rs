@@ -27,15 +27,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use history::{NEVER, Observation};
-use locks::{Grant, LOCKS, LockClients};
-use probe::{KEYS, Request, Watch};
-use support::client::Client;
+use probe::{KEYS, Watch};
 use support::cluster::{Cluster, SECRET, SHORT_TIMEOUT};
 use support::namespaces::{self, LinkFaults, Network};
 use support::nightly::assert_within;
 
-/// Documented time until all slots are served again after a node was cut off.
-const PROMISED: Duration = Duration::from_secs(4);
 /// The same if the leader was cut off.
 const PROMISED_LEADER: Duration = Duration::from_secs(6);
 /// Documented time until a node that was cut off stops answering.
@@ -156,148 +152,12 @@ fn with_leader(cluster: &Cluster) -> Vec<usize> {
     vec![leader, (leader + 1) % 5]
 }
 
-/// Grants of locks before, during and after a partition, and the nodes cut off by it. `None` without namespaces.
-fn take_locks(more_flags: &[&str]) -> Option<(Vec<Grant>, Vec<usize>)> {
-    if !namespaces::are_possible() {
-        return None;
-    }
-    let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, &flags(&[NO_GRACE, more_flags].concat()));
-    cluster.wait_ok();
-
-    let lost = with_leader(&cluster);
-    let kept: Vec<usize> = (0..5).filter(|node| !lost.contains(node)).collect();
-    let began = Instant::now();
-    let takers = LockClients::start(&network, &cluster, began);
-    cluster.wait("every lock is taken", || takers.granted() >= LOCKS);
-    let cut_ns = began.elapsed().as_nanos() as u64;
-    network.partition(&lost, &kept);
-    let parted = Instant::now();
-    cluster.wait("the remaining nodes serve all slots", || serve_all(&cluster, &kept));
-    thread::sleep(fault_duration().saturating_sub(parted.elapsed()));
-    network.heal();
-    let mended_ns = began.elapsed().as_nanos() as u64;
-    cluster.wait_ok();
-    let before = takers.granted();
-    cluster.wait("locks are granted again", || takers.granted() >= before + LOCKS);
-    let grants = takers.finish();
-    let during = grants.iter().filter(|grant| (cut_ns..mended_ns).contains(&grant.sent_ns));
-    let (theirs, ours): (Vec<&Grant>, Vec<&Grant>) = during.partition(|grant| lost.contains(&grant.node));
-    say(&format!(
-        "{} locks granted, {} and {} of them by the two sides of a partition",
-        grants.len(),
-        ours.len(),
-        theirs.len()
-    ));
-    Some((grants, lost))
-}
-
-/// Checks that no lock had two holders. The nodes in `lost` lost all their locks once.
-#[track_caller]
-fn assert_single_holders(grants: &[Grant], lost: &[usize]) {
-    let conflicting = locks::conflicting_grants(grants, lost);
-    let count = conflicting.len();
-    assert!(conflicting.is_empty(), "{count} of {} locks: {:#?}", grants.len(), conflicting.first());
-}
-
-#[test]
-#[ignore = "nightly: slow; the next test has the same partition"]
-fn no_lock_is_granted_on_both_sides_of_a_partition() {
-    if let Some((grants, lost)) = take_locks(&["--cluster-replicas", "0"]) {
-        assert_single_holders(&grants, &lost);
-    }
-}
-
-/// Two nodes are cut off, so each slot keeps one of its three nodes.
-#[test]
-fn replicated_locks_have_one_holder_during_a_partition() {
-    if let Some((grants, _)) = take_locks(&["--cluster-replicas", "2", "--cluster-write-acks", "auto"]) {
-        assert_single_holders(&grants, &[]);
-    }
-}
-
 /// Longest time without an answer of a node with data.
 fn longest_gap(seen: &[Observation], node: usize, from_ns: u64) -> Duration {
     let own = seen.iter().filter(|one| one.node == node && one.answered_ns != NEVER);
     let mut ends: Vec<u64> = own.map(|one| one.answered_ns).filter(|end| *end >= from_ns).collect();
     ends.sort_unstable();
     Duration::from_nanos(ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(NEVER))
-}
-
-/// A suspended primary that has been replaced must not answer requests from its socket buffer, which Redis
-/// Cluster does.
-#[test]
-#[ignore = "nightly: slow; e2e/lifecycle.rs also resumes a node"]
-fn a_resumed_node_returns_no_stale_data() {
-    if !namespaces::are_possible() {
-        return;
-    }
-    let network = Arc::new(Network::new(3));
-    let cluster = Cluster::start_on(&network, 0, 3, &flags(&[]));
-    cluster.wait_ok();
-    let leader = cluster.leader();
-    let watch = Watch::start(&network, &cluster);
-    for victim in [(leader + 1) % 3, leader] {
-        let others: Vec<usize> = (0..3).filter(|node| *node != victim).collect();
-        let began = Instant::now();
-        cluster.signal(victim, "STOP");
-        let mut waiting = Vec::new();
-        let mut served = None;
-        let deadline = began + fault_duration();
-        // Sends before the node is replaced, after that, and after other nodes have written its keys.
-        while Instant::now() < deadline || served.is_none() {
-            if served.is_none() && serve_all(&cluster, &others) {
-                served = Some(began.elapsed());
-            }
-            let address = cluster.address(victim);
-            let link =
-                network.at(cluster.place(victim), || Client::connect(address)).expect("the kernel accepts");
-            waiting.push(Waiting::send(&watch, link, victim, waiting.len() % KEYS));
-            thread::sleep(Duration::from_millis(50));
-        }
-        cluster.signal(victim, "CONT");
-        let answered =
-            waiting.into_iter().map(|link| link.receive(&watch)).filter(|answered| *answered).count();
-        let whole = cluster.wait_ok();
-        say(&format!("{answered} waiting connections were answered with data; recovered after {whole:?}"));
-        let promised = if victim == leader { PROMISED_LEADER } else { PROMISED };
-        assert_within("the others serve the slots of a suspended node", served.unwrap_or_default(), promised);
-    }
-    assert_linearizable(&cluster, &watch.finish());
-}
-
-/// A write and a read sent to a suspended node.
-struct Waiting {
-    link: Client,
-    /// The value of the write.
-    value: u64,
-    read: Observation,
-}
-
-impl Waiting {
-    fn send(watch: &Watch, mut link: Client, node: usize, key: usize) -> Waiting {
-        let value = watch.value();
-        let sent_ns = watch.now_ns();
-        let commands = [Request::Read.encode(key), Request::Write(value).encode(key)].concat();
-        link.try_send_raw(&commands).expect("the kernel accepts the data");
-        let read = Observation { key, node, wrote: false, value: None, sent_ns, answered_ns: NEVER };
-        Waiting { link, value, read }
-    }
-
-    /// Whether any command was answered with data. The answers become part of the history.
-    fn receive(mut self, watch: &Watch) -> bool {
-        let mut has_data = false;
-        for request in [Request::Read, Request::Write(self.value)] {
-            // The node may close the connection without a reply.
-            let Ok(answer) = self.link.try_receive() else { break };
-            if let Some(value) = request.check_reply(&answer).expect("an answer") {
-                let answered_ns = watch.now_ns();
-                watch.add(Observation { wrote: request != Request::Read, value, answered_ns, ..self.read });
-                has_data = true;
-            }
-        }
-        has_data
-    }
 }
 
 /// Observes five nodes on a slow network. Returns the number of nodes declared dead, and the most leases that

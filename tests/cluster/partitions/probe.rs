@@ -85,16 +85,6 @@ impl Watch {
         recent.map(|one| one.key).collect::<std::collections::BTreeSet<_>>().len()
     }
 
-    /// Adds the observation of another client.
-    pub fn add(&self, seen: Observation) {
-        self.shared.seen.lock().expect("no client panicked").push(seen);
-    }
-
-    /// A value that was never written.
-    pub fn value(&self) -> u64 {
-        self.shared.next_value.fetch_add(1, Ordering::Relaxed)
-    }
-
     /// Stops the clients. Returns their observations.
     #[track_caller]
     pub fn finish(mut self) -> Vec<Observation> {

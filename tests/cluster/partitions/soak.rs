@@ -87,7 +87,7 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     let seen = watch.finish();
     let grants = takers.finish();
     let violations = [history::violations(&seen), history::lost_keys(&seen)].concat();
-    let double_grants = locks::conflicting_grants(&grants, &[]).len();
+    let double_grants = locks::conflicting_grants(&grants).len();
     say(&format!(
         "{name}: {faults} faults in {:.0?}; {} violations in {} operations; {double_grants} of {} locks had two holders",
         began.elapsed(),
@@ -121,7 +121,7 @@ fn all_keys_are_linearizable_if_all_replies_wait() {
 }
 
 #[test]
-#[ignore = "nightly: slow; a test of partitions also takes locks with this setting"]
+#[ignore = "nightly"]
 fn locks_have_one_holder_by_default() {
     let Some(found) = soak_larder("--cluster-write-acks", "auto") else { return };
     assert_eq!(found.double_grants, 0, "{}", found.output);

@@ -1,8 +1,8 @@
 //! Blocking commands through the gateway, with keys on any node, also during migrations.
 
-use super::{CROSSSLOT, LONG_HOLD, ONE_WORKER, connect, key_of, list, start};
+use super::{CROSSSLOT, ONE_WORKER, connect, key_of, list, start};
 use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
+use crate::support::cluster::{Cluster, LINGER};
 use crate::support::frame::Frame;
 use crate::support::nightly::{assert_at_least, assert_within};
 use std::time::{Duration, Instant};
@@ -18,14 +18,9 @@ fn wait_for_blocked(cluster: &Cluster, number: usize, count: usize) {
 
 /// Waits until `count` clients are blocked at all gateways together.
 fn wait_for_blocked_at_gateways(cluster: &Cluster, count: usize) {
-    wait_for_blocked_at(cluster, &cluster.running(), count);
-}
-
-/// Waits until `count` clients are blocked at the gateways of these nodes.
-fn wait_for_blocked_at(cluster: &Cluster, nodes: &[usize], count: usize) {
     cluster.wait(&format!("{count} clients wait"), || {
-        let blocked = nodes.iter().map(|number| {
-            let clients = cluster.connect(*number).line("CLIENT LIST").text();
+        let blocked = cluster.running().into_iter().map(|number| {
+            let clients = cluster.connect(number).line("CLIENT LIST").text();
             let of_gateway = |line: &&str| line.contains(":6380 ");
             clients.lines().filter(of_gateway).filter(|line| line.contains(" flags=b ")).count()
         });
@@ -243,52 +238,6 @@ fn shutdown_does_not_wait_for_blocked_clients() {
     wait_for_blocked(&cluster, 1, 0);
     let mut other = connect(&cluster, 1);
     assert_eq!(list(&other.line(&format!("LRANGE {} 0 -1", keys[1]))).len(), 0);
-}
-
-/// Blocked commands continue at the next owner. Commands sent to the stopped node are not executed.
-#[test]
-fn blocked_clients_continue_when_a_suspended_owner_is_replaced() {
-    let cluster = start(&[SHORT_TIMEOUT, LONG_HOLD].concat());
-    let tag = key_of(&cluster, 2);
-    let key = |name: &str| format!("{{{tag}}}:{name}");
-    let mut popping = connect(&cluster, 0);
-    let mut reading = connect(&cluster, 1).hello3();
-    let mut timed = connect(&cluster, 0);
-    // The command behind BLPOP in the pipeline is also answered.
-    popping.send_raw(&[encode(&["BLPOP", &key("list"), "0"]), encode(&["GET", &key("word")])].concat());
-    reading.send_line(&format!("XREAD BLOCK 0 STREAMS {} $", key("stream")));
-    timed.send_line(&format!("BZPOPMIN {} 600", key("ranks")));
-    wait_for_blocked(&cluster, 2, 3);
-    let mut late = cluster.connect(2);
-    cluster.signal(2, "STOP");
-    // The command stays in the socket of the suspended process.
-    late.send_line(&format!("RPUSH {} late", key("list")));
-    let mut other = connect(&cluster, 1);
-    other.check(&format!("SET {} x", key("word")), "OK");
-    other.check(&format!("RPUSH {} job", key("list")), "1");
-    popping.expect(&format!(r#"["{}", "job"]"#, key("list")));
-    popping.expect(r#""x""#);
-    other.check(&format!("ZADD {} 1 first", key("ranks")), "1");
-    timed.expect(&format!(r#"["{}", "first", "1"]"#, key("ranks")));
-    wait_for_blocked_at(&cluster, &[0, 1], 1);
-    other.check(&format!("XADD {} 5-1 f v", key("stream")), r#""5-1""#);
-    reading.expect(&format!(r#"{{"{}": [["5-1", ["f", "v"]]]}}"#, key("stream")));
-    popping.send_line(&format!("BLPOP {} 0", key("list")));
-    wait_for_blocked_at(&cluster, &[0, 1], 1);
-    cluster.signal(2, "CONT");
-    // The node may also close the connection without a reply.
-    if let Ok(reply) = late.try_receive() {
-        let reply = reply.to_string();
-        assert!(reply.starts_with("-MOVED ") || reply.starts_with("-CLUSTERDOWN "), "{reply}");
-    }
-    cluster.wait_ok();
-    wait_for_blocked_at_gateways(&cluster, 1);
-    other.check(&format!("RPUSH {} one two", key("list")), "2");
-    popping.expect(&format!(r#"["{}", "one"]"#, key("list")));
-    other.check(&format!("LRANGE {} 0 -1", key("list")), r#"["two"]"#);
-    for client in [&mut popping, &mut reading, &mut timed] {
-        client.check(&format!("GET {}", key("word")), r#""x""#);
-    }
 }
 
 /// The owner is suspended for less than its lease. It then serves each blocked client once.

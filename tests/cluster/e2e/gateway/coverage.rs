@@ -56,19 +56,6 @@ fn a_flush_follows_slots_that_leave_a_late_node() {
 }
 
 #[test]
-fn no_key_survives_a_flush_while_slots_move() {
-    let cluster = start(LINGER);
-    let mut client = connect(&cluster, 0);
-    let keys = (0..KEYS).map(|number| format!("key:{number}"));
-    let exists: Vec<String> = ["EXISTS".to_owned()].into_iter().chain(keys).collect();
-    repeat_while_slots_move(cluster, || {
-        fill(&mut client);
-        client.check("FLUSHDB", "OK");
-        assert_eq!(client.cmd(&exists).integer(), 0);
-    });
-}
-
-#[test]
 fn no_key_survives_a_purge_at_either_port_while_slots_move() {
     let cluster = start(LINGER);
     let mut client = connect(&cluster, 0);

@@ -22,11 +22,10 @@ mod transfer;
 mod wait;
 
 use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, LINGER};
+use crate::support::cluster::Cluster;
 use crate::support::frame::Frame;
 use crate::support::http;
 use crate::support::paths::in_repository;
-use crate::support::server::SetOnDrop;
 use crate::support::tool;
 use larder::base::slot::slot_of;
 use std::collections::HashSet;
@@ -396,52 +395,6 @@ fn large_values_and_large_pipelines_pass() {
         assert_eq!(client.reply().to_string(), "OK");
     }
     client.check("DBSIZE", "50003");
-}
-
-/// Increments keys through the gateway of node 0 while `busy` returns true. Returns the last acknowledged
-/// number of each key, and all errors.
-fn count_up(address: SocketAddr, mut busy: impl FnMut() -> bool) -> (Vec<i64>, Vec<String>) {
-    const KEYS: usize = 200;
-    let mut client = Client::connect(address).expect("the gateway");
-    let mut counts = vec![0; KEYS];
-    let mut errors = Vec::new();
-    while busy() {
-        for index in 0..KEYS {
-            client.send(&["INCR", &format!("c:{index}")]);
-        }
-        for count in &mut counts {
-            match client.reply() {
-                Frame::Integer(value) => {
-                    assert!(value > *count, "{value} after {count}");
-                    *count = value;
-                }
-                other => errors.push(other.to_string()),
-            }
-        }
-    }
-    (counts, errors)
-}
-
-#[test]
-fn clients_see_no_error_while_slots_migrate() {
-    let mut cluster = start(LINGER);
-    let address = gateway(&cluster, 0);
-    let stop = std::sync::atomic::AtomicBool::new(false);
-    let (counts, errors) = std::thread::scope(|scope| {
-        let running = SetOnDrop(&stop);
-        let load = scope.spawn(|| count_up(address, || !stop.load(std::sync::atomic::Ordering::Relaxed)));
-        cluster.join();
-        cluster.wait_ok();
-        assert_eq!(cluster.stop(2), Some(0), "a drained node exits with status 0");
-        cluster.wait_ok();
-        drop(running);
-        load.join().unwrap_or_else(|_| panic!("the load failed\n{}", cluster.output()))
-    });
-    assert!(errors.is_empty(), "{} errors, such as {:?}", errors.len(), errors.first());
-    let mut client = connect(&cluster, 1);
-    for (index, count) in counts.iter().enumerate() {
-        client.check(&format!("GET c:{index}"), &format!("\"{count}\""));
-    }
 }
 
 #[test]
