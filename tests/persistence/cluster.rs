@@ -37,6 +37,7 @@ fn stop(cluster: &mut Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_copies_of_a_node_that_never_returns_are_remade_after_the_grace() {
     let mut cluster = Cluster::start(
         3,
@@ -57,6 +58,7 @@ fn the_copies_of_a_node_that_never_returns_are_remade_after_the_grace() {
 
 /// The last node stops without a quorum. `subsets.rs` stops the nodes at once.
 #[test]
+#[ignore = "nightly"]
 fn all_nodes_stop_in_turn_and_are_one_cluster_with_all_keys_again() {
     for replicas in ["0", "1"] {
         let mut cluster = filled(replicas, SHORT_TIMEOUT);
@@ -77,6 +79,7 @@ fn all_nodes_stop_in_turn_and_are_one_cluster_with_all_keys_again() {
 
 /// The way of Kubernetes: every node gets SIGTERM and keeps its directory, also one that is removed.
 #[test]
+#[ignore = "nightly"]
 fn with_drain_after_some_nodes_drain_and_all_nodes_restart() {
     let mut cluster =
         Cluster::start(4, &[&["--dir", "{dir}", "--cluster-drain-after", "1"], SHORT_TIMEOUT].concat());
@@ -105,6 +108,7 @@ fn with_drain_after_some_nodes_drain_and_all_nodes_restart() {
 
 /// A crash can come before a process has removed the snapshot of its predecessor, or an operator may put it back.
 #[test]
+#[ignore = "nightly"]
 fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
     for is_from_shutdown in [true, false] {
         let mut cluster = filled("0", SHORT_TIMEOUT);
@@ -136,6 +140,7 @@ fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_snapshot_that_a_node_does_not_load_is_kept() {
     let mut cluster = Cluster::start(1, &["--dir", "{dir}", "--save", "3600 1"]);
     cluster.wait_ok();
@@ -166,6 +171,7 @@ fn a_snapshot_that_a_node_does_not_load_is_kept() {
 
 /// A supervisor may kill a node before its clients have gone.
 #[test]
+#[ignore = "nightly"]
 fn the_snapshot_is_complete_while_the_node_lingers() {
     let mut cluster = filled("0", &["--cluster-linger", "3600", "--cluster-drain-timeout", "3600"]);
     let mut idle = cluster.connect(2);
@@ -181,6 +187,7 @@ fn the_snapshot_is_complete_while_the_node_lingers() {
 
 /// The last node stops without a quorum, so it cannot announce its restart.
 #[test]
+#[ignore = "nightly"]
 fn the_first_nodes_wait_for_a_late_one() {
     let mut cluster = filled("0", &[SHORT_TIMEOUT, &["--cluster-failure-grace", "0"]].concat());
     let expected = cluster_contents(&cluster);
@@ -202,6 +209,7 @@ fn the_first_nodes_wait_for_a_late_one() {
 
 /// A real load is too short to be observed. So a server in this process takes the node's address, with a set progress.
 #[test]
+#[ignore = "nightly"]
 fn the_status_shows_the_progress_of_a_restart() {
     let mut cluster = filled("1", &[]);
     stop(&mut cluster, 2);

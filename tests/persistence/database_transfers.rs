@@ -33,6 +33,7 @@ fn run(client: &mut Client, commands: &str) {
 
 /// The source's user may not read keys, so the import fails if it does not replay a command.
 #[test]
+#[ignore = "nightly"]
 fn an_import_replays_commands_on_any_keys_of_a_database() {
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
     let cluster = start_cluster();
@@ -55,6 +56,7 @@ fn an_import_replays_commands_on_any_keys_of_a_database() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_import_follows_commands_on_several_databases_or_says_why_not() {
     let Some(redis) = Server::start_redis(&[&NO_DELAY[..], &["--databases", "20"]].concat()) else { return };
     let cluster = start_cluster();

@@ -68,6 +68,7 @@ fn databases_with_replicas_survive_restarts() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_busy_database_is_saved_with_whole_transactions_and_its_number() {
     const ACCOUNTS: u64 = 10_000;
     let cluster = start(1, &["--save-max-rate", "300kb"]);
@@ -98,6 +99,7 @@ fn a_busy_database_is_saved_with_whole_transactions_and_its_number() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_keeps_a_snapshot_of_redis_for_an_import() {
     let Some(redis) = Server::start_redis(&[]) else { return };
     fill(&mut redis.connect(), 3);

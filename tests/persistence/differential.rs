@@ -315,11 +315,13 @@ fn follow_from(start: impl Fn(&[&str]) -> Option<Server>, field_ttls: FieldTtls)
 }
 
 #[test]
+#[ignore = "nightly"]
 fn larder_follows_redis_as_its_replica_does() {
     follow_from(Server::start_redis, FieldTtls::Any);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn larder_follows_valkey_as_its_replica_does() {
     follow_from(Server::start_valkey, FieldTtls::Lasting);
 }

@@ -7,6 +7,7 @@ use crate::support::writers::{PORTS, is_ready};
 
 /// `mixed_releases` in `cluster_e2e` has the whole upgrade, with clients that write.
 #[test]
+#[ignore = "nightly"]
 fn the_level_rises_with_the_last_node_and_then_keeps_the_previous_release_out() {
     let mut cluster = Cluster::start(3, &[PORTS, &["--dir", "{dir}", "--debug-format-level", "1"]].concat());
     cluster.wait_ok();
@@ -36,6 +37,7 @@ fn the_level_rises_with_the_last_node_and_then_keeps_the_previous_release_out() 
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_file_of_an_unknown_level_ends_the_start_and_stays_untouched() {
     let mut cluster = Cluster::start(1, &["--dir", "{dir}/data", "--debug-format-level", "3"]);
     cluster.wait_ok();

@@ -133,6 +133,7 @@ fn an_import_has_every_acknowledged_write_despite_a_lost_connection() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_cluster_gets_commands_on_several_slots_while_a_node_joins() {
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
     let mut cluster = Cluster::start(2, &[]);
@@ -143,6 +144,7 @@ fn a_cluster_gets_commands_on_several_slots_while_a_node_joins() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn all_primaries_of_a_redis_cluster_are_imported() {
     if !tool::is_installed("redis-server", &["--version"]) {
         return;
@@ -157,6 +159,7 @@ fn all_primaries_of_a_redis_cluster_are_imported() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn redis_cli_imports_into_a_cluster() {
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;

@@ -76,6 +76,7 @@ impl Drop for Disks {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_cluster_outlasts_full_disks() {
     let Some(disks) = Disks::mount() else { return };
     let cluster = disks.start_cluster();
@@ -103,6 +104,7 @@ fn a_cluster_outlasts_full_disks() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn room_for_one_snapshot_is_enough_for_each_restart() {
     let Some(disks) = Disks::mount() else { return };
     let mut cluster = disks.start_cluster();

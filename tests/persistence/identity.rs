@@ -48,6 +48,7 @@ fn assert_exit(cluster: &mut Cluster, node: usize, duplicate: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn copies_of_running_nodes_exit_and_harm_nothing() {
     let mut cluster = filled(3, &[]);
     let members = cluster.members(0);
@@ -78,6 +79,7 @@ fn copies_of_running_nodes_exit_and_harm_nothing() {
 /// A cluster of two nodes has one voter, so a process with a copy of that node's directory is a quorum on its own.
 /// The directory of the other node has no slot table.
 #[test]
+#[ignore = "nightly"]
 fn copies_of_the_only_voter_and_of_a_node_without_a_vote_exit() {
     let mut cluster = filled(2, &[]);
     for original in 0..2 {
@@ -90,6 +92,7 @@ fn copies_of_the_only_voter_and_of_a_node_without_a_vote_exit() {
 
 /// The snapshot of the copy says that the process in its slot table has stopped.
 #[test]
+#[ignore = "nightly"]
 fn a_copy_from_before_a_restart_exits() {
     let mut cluster = filled(3, &[]);
     assert_eq!(cluster.stop(2), Some(0));
@@ -102,6 +105,7 @@ fn a_copy_from_before_a_restart_exits() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_crashed_node_returns_at_any_address_before_its_lease_has_expired() {
     let mut cluster = filled(3, &[]);
     let leader = cluster.leader();
@@ -133,6 +137,7 @@ fn follow_advice(cluster: &mut Cluster, node: usize, names: &[&str]) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_advice_for_a_damaged_state_file_keeps_the_keys() {
     for count in [1, 3] {
         let mut cluster = filled(count, &[]);
@@ -146,6 +151,7 @@ fn the_advice_for_a_damaged_state_file_keeps_the_keys() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_advice_for_a_damaged_state_file_leads_to_a_new_cluster_after_a_crash() {
     let mut cluster = filled(1, &[]);
     cluster.kill(0);

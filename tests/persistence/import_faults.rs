@@ -135,6 +135,7 @@ fn a_replica_whose_link_has_failed_is_not_healthy() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_import_fails_if_the_source_cluster_changes() {
     if !has_redis() {
         return;

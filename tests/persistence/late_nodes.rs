@@ -67,6 +67,7 @@ fn two_nodes_that_have_stopped_first_serve_all_keys_without_the_last() {
 
 /// No wait counts without a quorum, so the load has begun before the wait for it does.
 #[test]
+#[ignore = "nightly"]
 fn a_node_is_waited_for_while_it_loads() {
     const KEYS: usize = 3_600;
     let mut cluster = start("0", "7", SHORT_TIMEOUT);
@@ -86,6 +87,7 @@ fn a_node_is_waited_for_while_it_loads() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_snapshot_with_keys_that_the_cluster_did_not_take_can_be_imported() {
     let mut cluster = start("0", "1", &[]);
     fill_strings(&mut gateway(&cluster, 0), 300, 'a');

@@ -43,6 +43,7 @@ fn migrate_sends_all_types_to_a_server() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn migrate_sends_keys_to_their_node_and_through_the_gateway() {
     let cluster = Cluster::start(2, &["--gateway-port", "6380"]);
     cluster.wait_ok();

@@ -101,11 +101,13 @@ fn restart_when_full(replicas: &str, usual: &[&'static [usize]]) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn full_nodes_without_replicas_restart_together() {
     restart_when_full("0", &[&[1, 2]]);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn full_nodes_with_replicas_restart_together() {
     restart_when_full("1", &[ALL, &[0, 1]]);
 }

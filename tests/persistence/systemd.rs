@@ -72,6 +72,7 @@ fn a_server_is_ready_after_its_load_and_reports_its_stop() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_first_node_is_ready_without_the_others() {
     let mut supervisor = Supervisor::new();
     let mut cluster = Cluster::prepare(&[]);

@@ -87,6 +87,7 @@ fn redis_cli_fetches_a_snapshot() {
 
 /// Redis refuses a file with a key that appears twice.
 #[test]
+#[ignore = "nightly"]
 fn an_export_has_each_key_of_a_cluster_once_while_slots_migrate() {
     let mut cluster = Cluster::start(3, &["--save-max-rate", "1mb"]);
     let (_dir, dir) = directory();
@@ -102,6 +103,7 @@ fn an_export_has_each_key_of_a_cluster_once_while_slots_migrate() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_export_finds_the_slots_of_a_node_that_leaves_before_its_turn() {
     let mut cluster = Cluster::start(3, &["--save-max-rate", "1kb"]);
     let (_dir, dir) = directory();
@@ -303,6 +305,7 @@ fn wait_counts_a_redis_replica_when_it_has_the_writes() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_of_a_cluster_node_counts_in_wait_and_gets_the_messages_of_all_nodes() {
     let Some(redis) = Server::start_redis(&[]) else { return };
     let cluster = Cluster::start(2, &[]);
@@ -332,6 +335,7 @@ fn hello_names_the_role() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_export_at_the_gateway_names_the_client_port() {
     let cluster = Cluster::start(1, &["--gateway-port", "6380"]);
     let (_dir, dir) = directory();

@@ -95,6 +95,7 @@ fn purged_keys_are_gone_at_the_replicas() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn info_and_memory_stats_show_the_backlog_of_a_suspended_replica() {
     const WRITTEN_BYTES: usize = 4_000_000;
     let (cluster, replica, mut client, key) = start_pair(&["--cluster-write-acks", "none"]);
@@ -128,6 +129,7 @@ fn connected_replicas(client: &mut Client) -> i64 {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_served_pop_in_a_database_waits_for_a_suspended_replica() {
     const GATEWAY_PORT: u16 = 6380;
     let port = GATEWAY_PORT.to_string();
@@ -152,6 +154,7 @@ fn a_served_pop_in_a_database_waits_for_a_suspended_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_flush_that_drops_copies_waits_for_a_suspended_replica() {
     let (cluster, replica, mut client, _) = start_pair(&[]);
     cluster.fill((0..FLUSHED_IN_PLACE_MAX * 9 / 4).map(|number| (format!("key:{number}"), String::new())));
@@ -164,6 +167,7 @@ fn a_flush_that_drops_copies_waits_for_a_suspended_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn unconditional_sets_wait_and_a_pipeline_stops_once_the_replica_lags() {
     const WRITES: usize = 20_000;
     let (cluster, replica, mut client, key) = start_pair(&[]);
@@ -190,6 +194,7 @@ fn unconditional_sets_wait_and_a_pipeline_stops_once_the_replica_lags() {
 
 /// Redisson does this after each lock and unlock.
 #[test]
+#[ignore = "nightly"]
 fn wait_returns_the_number_of_replicas_that_info_and_role_report() {
     for (nodes, replicas) in [(3, 1), (4, 2), (3, 0)] {
         let cluster = Cluster::start(nodes, &["--cluster-replicas", &replicas.to_string()]);

@@ -137,6 +137,7 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
 
 /// A replica whose clock jumps ahead removes its copies of keys with a TTL. It must get them again.
 #[test]
+#[ignore = "nightly"]
 fn locks_survive_a_step_of_the_clock_of_their_replica() {
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat());
     cluster.wait_ok();
@@ -166,6 +167,7 @@ fn locks_survive_a_step_of_the_clock_of_their_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn replicas_follow_a_step_of_the_clock_of_their_primary_and_survive_its_crash() {
     let flags = ["--enable-debug-command", "yes", "--cluster-write-acks", "all", "--dir", "{dir}"];
     let mut cluster = Cluster::start(3, &flags);

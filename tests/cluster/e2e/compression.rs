@@ -48,6 +48,7 @@ fn compare_copies(cluster: &Cluster, written: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
     let own = ["--maxmemory", "8mb", "--dir", "{dir}"];
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &own].concat());
@@ -87,6 +88,7 @@ fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn edits_of_hashes_that_fit_compressed_are_not_refused_in_a_database() {
     const HASHES: usize = 60_000;
     let flags = [

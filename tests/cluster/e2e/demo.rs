@@ -121,6 +121,7 @@ fn the_demo_keeps_a_key_over_a_crash_and_leaves_no_node() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_demo_has_traffic_and_shows_a_crash_and_the_healing() {
     let demo = Demo::start(&["--crash-after", "1"]);
     for part in [

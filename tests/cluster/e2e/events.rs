@@ -83,6 +83,7 @@ fn a_crash_is_one_warning_and_the_return_has_its_downtime() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_crash_without_replicas_names_the_lost_slots() {
     let mut cluster = start(&[SHORT_TIMEOUT, &["--cluster-replicas", "0", "--cluster-failure-grace", "1"]]);
     cluster.kill(2);
@@ -91,6 +92,7 @@ fn a_crash_without_replicas_names_the_lost_slots() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_loss_of_the_quorum_has_a_begin_and_an_end() {
     let cluster = start(&[SHORT_TIMEOUT]);
     let signal_others = |signal| [1, 2].map(|number| cluster.signal(number, signal));
@@ -115,6 +117,7 @@ fn scaling_out_and_in_is_told_without_a_warning() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_rolling_restart_does_not_warn_and_follow_prints_each_event_once() {
     let mut cluster = start(&[WITH_DIR]);
     let path = cluster.dir(0).join("events");
@@ -136,6 +139,7 @@ fn a_rolling_restart_does_not_warn_and_follow_prints_each_event_once() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_command_for_all_nodes_is_one_event() {
     let cluster = start(&[&["--gateway-port", "6380"]]);
     cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), "v".to_owned())));

@@ -36,6 +36,7 @@ fn succeeds(cluster: &Cluster, number: usize, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replacement_is_complete_only_when_the_new_node_votes() {
     let mut cluster = Cluster::start(3, &[METRICS, SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
@@ -119,6 +120,7 @@ fn a_node_that_is_away_is_not_forgotten_with_its_keys() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_change_without_a_quorum_fails() {
     let mut cluster = Cluster::start(2, SHORT_TIMEOUT);
     cluster.wait_ok();

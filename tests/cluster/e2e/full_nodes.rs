@@ -68,6 +68,7 @@ fn keep_keys_through_changes(flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn full_nodes_keep_their_keys_while_clients_write() {
     keep_keys_through_changes(&[]);
 }

@@ -63,6 +63,7 @@ fn wait_until_served(cluster: &Cluster, release: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_cluster_with_full_settings_fails_over_and_restarts_after_many_reloads() {
     let reloads = if is_nightly() { 200 } else { 30 };
     // That timeout is the server's default.

@@ -102,6 +102,7 @@ fn a_failed_node_stays_listed_until_it_is_drained() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_cluster_without_a_quorum_is_down() {
     let mut cluster = Cluster::start(3, &[PORTS, SHORT_TIMEOUT].concat());
     cluster.wait_ok();
@@ -123,6 +124,7 @@ pub fn status_json(address: SocketAddr) -> Value {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn status_shows_every_node_and_every_migration() {
     let mut cluster = Cluster::start(3, &["--cluster-replicas", "0"]);
     cluster.wait_ok();
@@ -154,6 +156,7 @@ fn status_shows_every_node_and_every_migration() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_single_server_has_a_health_status() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(&["--dir", &dir.path().to_string_lossy()]);
@@ -167,6 +170,7 @@ fn a_single_server_has_a_health_status() {
 
 /// No node has the password in its configuration.
 #[test]
+#[ignore = "nightly"]
 fn the_gateways_work_after_a_new_password_and_a_restart_of_all_nodes() {
     let mut cluster = Cluster::start(3, &[PORTS, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();

@@ -29,6 +29,7 @@ fn overwrite(mut client: Client, keys: usize, writes: &AtomicUsize, is_over: &At
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_slot_with_many_busy_keys_gets_its_replica() {
     let keys = if is_nightly() { 1_000_000 } else { 200_000 };
     let mut cluster = Cluster::start(2, &["--cluster-replicas", "0"]);

@@ -14,6 +14,7 @@ use crate::support::frame::Frame;
 
 /// Valkey GLIDE learns one slot per MOVED, and does not retry a request that meets the end of its connection.
 #[test]
+#[ignore = "nightly"]
 fn a_stopping_node_stays_while_clients_need_redirects() {
     const QUIET: Duration = Duration::from_secs(1);
     let limits = ["--cluster-drain-timeout", "120", "--cluster-restart-grace", "120"];
@@ -98,6 +99,7 @@ fn a_resumed_node_returns_no_stale_data() {
 /// The only voter confirms its own leadership. If it was suspended during a recovery elsewhere, it must not
 /// renew its lease and answer with stale data.
 #[test]
+#[ignore = "nightly"]
 fn a_leader_suspended_during_a_recovery_returns_no_stale_data() {
     let cluster = Cluster::start(2, SHORT_TIMEOUT);
     cluster.wait_ok();
@@ -139,6 +141,7 @@ fn a_leader_suspended_during_a_recovery_returns_no_stale_data() {
 
 /// The last node finds no successor and stops at once, while the others still copy slots to it.
 #[test]
+#[ignore = "nightly"]
 fn draining_nodes_do_not_wait_for_a_target_that_has_stopped() {
     let limits = ["--cluster-restart-grace", "0", "--cluster-drain-timeout", "3600"];
     for gap_ms in [30, 150] {
@@ -160,6 +163,7 @@ fn draining_nodes_do_not_wait_for_a_target_that_has_stopped() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_joins_only_the_cluster_with_its_name_and_secret() {
     let founded = |flags: &[&str]| {
         let cluster = Cluster::start(1, flags);
@@ -184,6 +188,7 @@ fn a_node_joins_only_the_cluster_with_its_name_and_secret() {
 
 /// A node's weight follows CONFIG SET maxmemory.
 #[test]
+#[ignore = "nightly"]
 fn slot_shares_follow_maxmemory() {
     let cluster = Cluster::start(2, &["--maxmemory", "256mb"]);
     cluster.wait_ok();
@@ -203,6 +208,7 @@ fn held_by(cluster: &Cluster, number: usize, count: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn cluster_recover_restores_service_after_quorum_loss() {
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--cluster-write-acks", "all"]].concat());
     cluster.wait_ok();
@@ -235,6 +241,7 @@ fn cluster_recover_restores_service_after_quorum_loss() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_without_weight_votes_but_owns_no_slots() {
     let mut cluster = Cluster::start(1, SHORT_TIMEOUT);
     cluster.wait_ok();

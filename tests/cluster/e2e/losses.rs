@@ -116,6 +116,7 @@ fn a_loss_at_the_start_is_counted_and_stays_in_the_status_over_a_restart() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_keys_of_a_node_that_misses_a_restart_of_all_are_known_from_before() {
     let mut cluster = start_filled(3, &[SHORT_TIMEOUT, &["--cluster-restart-grace", "1"]].concat());
     cluster.stop_together(&[0, 1, 2]);

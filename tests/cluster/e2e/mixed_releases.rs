@@ -89,6 +89,7 @@ fn gateway(cluster: &Cluster, node: usize) -> Client {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_upgrade_keeps_all_data_through_a_failover_and_a_step_back() {
     let [old, new] = releases();
     let mut upgrade = Upgrade::begin(&old);

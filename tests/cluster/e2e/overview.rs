@@ -50,6 +50,7 @@ fn each_node_and_the_gateway_show_the_whole_cluster() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn dead_nodes_stay_listed_also_without_a_leader() {
     let mut cluster = start(SHORT_TIMEOUT);
     let mut viewer = cluster.connect(0);
@@ -77,6 +78,7 @@ fn dead_nodes_stay_listed_also_without_a_leader() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_next_node_of_a_rollout_may_stop_only_when_the_last_one_is_back() {
     let mut cluster = start(&["--dir", "{dir}"]);
     for stopped in 0..3 {
@@ -95,6 +97,7 @@ fn the_next_node_of_a_rollout_may_stop_only_when_the_last_one_is_back() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_restart_without_replicas_is_not_called_safe() {
     let cluster = start(&["--dir", "{dir}", "--cluster-replicas", "0"]);
     let names_replicas =
@@ -103,6 +106,7 @@ fn a_restart_without_replicas_is_not_called_safe() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_problem_of_one_node_is_seen_at_another_without_its_path() {
     let cluster = start(&["--dir", "{dir}"]);
     // A snapshot cannot replace a directory.
@@ -116,6 +120,7 @@ fn the_problem_of_one_node_is_seen_at_another_without_its_path() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_flush_of_a_database_names_the_client_of_the_gateway() {
     let cluster = start(&[]);
     for number in 0..3 {
@@ -137,6 +142,7 @@ fn the_flush_of_a_database_names_the_client_of_the_gateway() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_without_a_cluster_says_what_it_waits_for() {
     let mut cluster = Cluster::prepare(&[]);
     let number = cluster.join();

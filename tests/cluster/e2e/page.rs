@@ -100,6 +100,7 @@ fn the_page_says_that_a_node_was_killed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_migration_moves() {
     if !has_browser() {
         return;
@@ -128,6 +129,7 @@ fn a_migration_moves() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn names_stay_text_and_fit_a_phone() {
     if !has_browser() {
         return;
@@ -160,6 +162,7 @@ fn names_stay_text_and_fit_a_phone() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn updates_keep_the_selection_and_the_focus() {
     if !has_browser() {
         return;
@@ -181,6 +184,7 @@ fn updates_keep_the_selection_and_the_focus() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_commands_of_an_empty_server_work() {
     if !has_browser() {
         return;
@@ -204,6 +208,7 @@ fn the_commands_of_an_empty_server_work() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn names_need_the_password() {
     if !has_browser() {
         return;
@@ -238,6 +243,7 @@ fn names_need_the_password() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_page_says_that_a_foreign_host_name_gets_no_names() {
     if !has_browser() {
         return;

@@ -17,6 +17,7 @@ fn start_without_replicas(flags: &[&str]) -> (Cluster, Vec<usize>) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn slots_start_empty_at_once_if_their_node_returns_without_keys() {
     for storage in [&[][..], &["--dir", "{dir}"]] {
         let (mut cluster, own) =

@@ -17,6 +17,7 @@ fn move_database(cluster: &Cluster, number: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
     let cluster = Cluster::start(3, PORTS);
     cluster.wait_ok();
@@ -53,6 +54,7 @@ fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_with_a_large_database_gets_fewer_hash_slots() {
     let flags = ["--maxmemory", "64mb", "--cluster-replicas", "0", "--dir", "{dir}"];
     let mut cluster = Cluster::start(2, &[PORTS, &flags].concat());
@@ -83,6 +85,7 @@ fn a_node_with_a_large_database_gets_fewer_hash_slots() {
 
 /// Copies of hash slots would have to wait.
 #[test]
+#[ignore = "nightly"]
 fn a_database_moves_to_a_full_node_at_once() {
     let cluster = Cluster::start(2, &[PORTS, &["--maxmemory", "16mb", "--cluster-replicas", "0"]].concat());
     cluster.wait_ok();

@@ -149,6 +149,7 @@ fn active(cluster: &Cluster, number: usize) -> HashSet<String> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn shard_channels_belong_to_the_owner_of_their_slot() {
     let cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
@@ -221,6 +222,7 @@ fn slots_of(cluster: &Cluster, number: usize) -> i64 {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_migrated_slot_ends_its_shard_subscriptions() {
     let mut cluster = Cluster::start(2, LINGER);
     cluster.wait_ok();

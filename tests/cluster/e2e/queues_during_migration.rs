@@ -1,7 +1,7 @@
 //! A long list and a long stream are written and read continuously while their node drains. No element is
 //! lost, duplicated or reordered, and clients wait no longer than for any other slot.
 //!
-//! `LARDER_TEST_QUEUE=2000000 cargo test -p larder-system-tests --test cluster_e2e -- --nocapture queues` uses a
+//! `LARDER_TEST_QUEUE=2000000 cargo test -p larder-system-tests --test cluster_e2e -- --ignored --nocapture queues` uses a
 //! queue of 30 MB.
 
 use std::collections::VecDeque;
@@ -104,6 +104,7 @@ fn process_stream(mut client: ClusterClient, elements: usize, stop: &AtomicBool)
 }
 
 #[test]
+#[ignore = "nightly"]
 fn busy_queues_migrate_without_loss_or_reordering() {
     let elements = env::var("LARDER_TEST_QUEUE").map_or(ELEMENTS, |text| text.parse().expect("a number"));
     let cluster = Cluster::start(2, &["--maxmemory", "1gb"]);

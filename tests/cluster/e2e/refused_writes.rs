@@ -51,6 +51,7 @@ fn assert_push_is_refused(client: &mut Client, key: &str, error: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_queue_stops_growing_before_its_replica_drops_the_copy() {
     let pinned: &[&str] = &["--prefix-rule", "queue EVICT no"];
     for flags in [NO_EVICTION, &["--maxmemory-policy", "volatile-lru"], pinned] {
@@ -71,6 +72,7 @@ fn a_queue_stops_growing_before_its_replica_drops_the_copy() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn only_protected_writes_that_add_data_need_room_at_a_replica() {
     let cluster = start_pair(NO_EVICTION);
     let key = key_of(&cluster, 0);

@@ -77,6 +77,7 @@ fn check(cluster: &Cluster, client: &mut ClusterClient, rounds: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn keys_of_all_types_survive_the_death_of_each_node() {
     let mut cluster = start(3, SHORT_TIMEOUT);
     let mut client = cluster.client();
@@ -93,6 +94,7 @@ fn keys_of_all_types_survive_the_death_of_each_node() {
 
 /// These values are shared with the log, or encoded and decoded on another thread.
 #[test]
+#[ignore = "nightly"]
 fn large_values_survive_the_death_of_their_primary() {
     const STRING_BYTES: usize = 80 << 20;
     const MEMBERS: usize = 12_000;
@@ -162,6 +164,7 @@ fn a_node_that_stops_hands_its_slots_over() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_that_was_declared_dead_receives_only_the_difference() {
     let cluster = start(3, SHORT_TIMEOUT);
     let keys = 30_000;
@@ -198,6 +201,7 @@ fn a_node_that_was_declared_dead_receives_only_the_difference() {
 
 /// Two of five nodes share a tenth of the slots.
 #[test]
+#[ignore = "nightly"]
 fn two_dead_nodes_cost_only_the_slots_that_they_share() {
     let mut cluster = start(5, &[SHORT_TIMEOUT, &["--cluster-failure-grace", "0"]].concat());
     let keys = 10_000;
@@ -211,6 +215,7 @@ fn two_dead_nodes_cost_only_the_slots_that_they_share() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
     let mut cluster = Cluster::start(2, &[SHORT_TIMEOUT, &["--cluster-zone", "east"]].concat());
     for _ in 0..2 {
@@ -240,6 +245,7 @@ fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
 
 /// Clients write a key once and then only read it. Its replica must know that, or the next writes evict it.
 #[test]
+#[ignore = "nightly"]
 fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     const HOT_KEYS: usize = 600;
     const BATCH_KEYS: usize = 1_000;
@@ -276,6 +282,7 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn other_nodes_take_the_replicas_for_which_one_has_no_memory() {
     let mut cluster = Cluster::start(3, &["--cluster-replicas", "0", "--cluster-weight", "100"]);
     cluster.wait_ok();
@@ -293,6 +300,7 @@ fn other_nodes_take_the_replicas_for_which_one_has_no_memory() {
 
 /// Some clients keep one list of replicas for each primary.
 #[test]
+#[ignore = "nightly"]
 fn all_slots_of_a_primary_have_the_same_announced_replica() {
     let mut cluster = start(3, &[]);
     let wait_for_ring = |cluster: &Cluster| {

@@ -90,11 +90,13 @@ fn transactions_survive_the_death_of(victim: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn transactions_survive_the_death_of_a_node_with_eight_workers() {
     transactions_survive_the_death_of(1);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn transactions_survive_the_death_of_a_node_with_one_worker() {
     transactions_survive_the_death_of(3);
 }

@@ -115,6 +115,7 @@ fn a_drain_says_what_will_not_fit() {
 /// Fills a cluster until all nodes evict, and replaces them as a StatefulSet does: each at a new address, and the next
 /// one as soon as the last is ready.
 #[test]
+#[ignore = "nightly"]
 fn five_full_nodes_with_volumes_are_replaced_with_their_keys() {
     let count = 5;
     let volumes = ["--dir", "{dir}", "--cluster-restart-grace", "0"];

@@ -22,6 +22,7 @@ fn parameter(cluster: &Cluster, number: usize, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn libraries_and_keys_survive_a_restart_of_all_nodes() {
     let mut cluster = Cluster::start(3, &["--dir", "{dir}"]);
     cluster.wait_ok();
@@ -66,6 +67,7 @@ fn new_and_crashed_nodes_have_the_settings() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_client_may_send_each_change_to_every_primary() {
     let cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
@@ -135,6 +137,7 @@ fn a_change_at_a_gateway_holds_at_once_for_all_keys() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn permissions_can_be_revoked_when_all_settings_are_full() {
     let cluster = Cluster::start(1, &[]);
     cluster.wait_ok();
@@ -184,6 +187,7 @@ fn permissions_can_be_revoked_when_all_settings_are_full() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
     let mut cluster = Cluster::start(3, PORTS);
     cluster.wait_ok();
@@ -219,6 +223,7 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
     const JOBS: usize = 30;
     const VALUE_BYTES: usize = 50_000;

@@ -15,6 +15,7 @@ fn serves(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_without_a_lease_names_the_missing_voters() {
     let cluster = Cluster::start(3, SHORT_TIMEOUT);
     serves(&cluster);
@@ -38,6 +39,7 @@ fn a_node_without_a_lease_names_the_missing_voters() {
 
 /// CLUSTER INFO shows the reason, with the colons of addresses intact.
 #[test]
+#[ignore = "nightly"]
 fn a_node_with_another_secret_reports_it() {
     let mut cluster = Cluster::start(2, &["--cluster-secret", SECRET]);
     serves(&cluster);
@@ -56,6 +58,7 @@ fn a_node_with_another_secret_reports_it() {
 
 /// The last node of a cluster has no target for its slots, which deserves no warning.
 #[test]
+#[ignore = "nightly"]
 fn the_last_node_stops_without_a_warning() {
     let mut cluster = Cluster::start(1, &[]);
     serves(&cluster);

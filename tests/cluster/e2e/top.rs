@@ -96,6 +96,7 @@ impl Drop for Terminal {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_cluster_is_watched_through_its_gateway() {
     if !tool::is_installed("tmux", &["-V"]) {
         return;
@@ -131,6 +132,7 @@ fn a_cluster_is_watched_through_its_gateway() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn keys_work_while_the_server_hangs() {
     if !tool::is_installed("tmux", &["-V"]) {
         return;
@@ -157,6 +159,7 @@ fn keys_work_while_the_server_hangs() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn sigterm_restores_the_terminal() {
     if !tool::is_installed("tmux", &["-V"]) {
         return;
@@ -189,6 +192,7 @@ fn scripts_get_one_report() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
     let server = Server::start(&["--requirepass", "secret"]);
     let run = |words: &[&str], variable: &str| {
@@ -205,6 +209,7 @@ fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn it_ends_with_its_terminal() {
     if !tool::is_installed("tmux", &["-V"]) {
         return;

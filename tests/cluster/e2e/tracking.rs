@@ -31,6 +31,7 @@ fn invalidated(client: &mut Client) -> Option<HashSet<String>> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn keys_in_migrated_slots_are_invalidated_and_others_stay_tracked() {
     let mut cluster = Cluster::start(2, &[]);
     cluster.wait_ok();

@@ -25,6 +25,7 @@ fn number_of(cluster: &Cluster, id: &str) -> usize {
 /// keeps its identity. Then they crash for good and an operator removes them, one after the other, until one node is
 /// left.
 #[test]
+#[ignore = "nightly"]
 fn voters_that_crash_one_after_the_other_are_replaced() {
     let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
@@ -65,6 +66,7 @@ fn voters_that_crash_one_after_the_other_are_replaced() {
 /// The voter is reachable and serves its slots but cannot store its vote. It must be replaced, or one more
 /// crash would end the quorum.
 #[test]
+#[ignore = "nightly"]
 fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
@@ -97,6 +99,7 @@ fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
 /// The only seed is down, and a member restarts at an unknown address. The others find it through the slot
 /// table.
 #[test]
+#[ignore = "nightly"]
 fn a_member_at_a_new_address_is_found_without_a_seed() {
     let mut cluster =
         Cluster::start(4, &[SHORT_TIMEOUT, &["--dir", "{dir}", "--cluster-seeds", "{first}:16379"]].concat());

@@ -168,6 +168,7 @@ fn check_histories(replicas: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn reads_from_a_replica_are_linearizable() {
     check_histories("1");
 }
@@ -180,6 +181,7 @@ fn reads_from_two_replicas_are_linearizable() {
 
 /// The replica is the gateway's own node. It has a lease, and its table lists it as in sync.
 #[test]
+#[ignore = "nightly"]
 fn a_replica_that_does_not_know_of_its_removal_returns_no_deleted_value() {
     if !namespaces::are_possible() {
         return;

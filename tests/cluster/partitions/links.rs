@@ -183,6 +183,7 @@ fn possible_counts(before: i64, reply: Option<Frame>) -> RangeInclusive<i64> {
 /// Either end may step aside. If it is not the node of the purge's gateway, the purge is repeated at the new owners, and
 /// succeeds unless its hold ends first.
 #[test]
+#[ignore = "nightly"]
 fn one_end_of_a_cut_steps_aside_until_the_repair() {
     let Some(nodes) = Nodes::start() else { return };
     let leader = nodes.cluster.leader();
@@ -233,6 +234,7 @@ fn one_end_of_a_cut_steps_aside_until_the_repair() {
 
 /// After an ordinary close, the kernel would keep the write, and deliver it when the link is repaired.
 #[test]
+#[ignore = "nightly"]
 fn a_write_that_was_given_up_is_neither_repeated_nor_kept_in_the_kernel() {
     if !namespaces::are_possible() {
         return;
@@ -276,6 +278,7 @@ fn a_write_that_was_given_up_is_neither_repeated_nor_kept_in_the_kernel() {
 
 /// Raft still works for such a leader, but no lease request reaches it.
 #[test]
+#[ignore = "nightly"]
 fn a_leader_with_a_closed_port_resigns_and_hands_its_slots_over() {
     if !tool::is_installed("iptables", &["--version"]) {
         return;
@@ -317,6 +320,7 @@ fn received_bytes(cluster: &Cluster, node: usize) -> usize {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn function_libraries_do_not_travel_with_each_slot_table() {
     if !namespaces::are_possible() {
         return;

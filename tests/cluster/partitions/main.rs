@@ -260,6 +260,7 @@ fn busy_processors_cause_few_failovers() {
 /// Addresses do not identify nodes. A node returns at a new address, and a node of another cluster takes its
 /// old one.
 #[test]
+#[ignore = "nightly"]
 fn clusters_stay_separate_when_addresses_are_reused() {
     if !namespaces::are_possible() {
         return;
@@ -317,6 +318,7 @@ fn clusters_stay_separate_when_addresses_are_reused() {
 
 /// A node must not accept a table of another cluster before it has heard from its own.
 #[test]
+#[ignore = "nightly"]
 fn a_returning_node_does_not_join_another_cluster() {
     if !namespaces::are_possible() {
         return;

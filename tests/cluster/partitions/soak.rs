@@ -115,6 +115,7 @@ fn assert_caught(findings: Option<Findings>) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn all_keys_are_linearizable_if_all_replies_wait() {
     let Some(found) = soak_larder("--cluster-write-acks", "all") else { return };
     assert_eq!((found.violations.first(), found.double_grants), (None, 0), "{}", found.output);

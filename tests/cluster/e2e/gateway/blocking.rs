@@ -78,6 +78,7 @@ fn blocking_commands_work_for_keys_on_any_node() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn blocking_commands_end_on_timeout_and_client_unblock() {
     let cluster = start(&[]);
     for (number, resp3) in [(0, false), (1, false), (1, true)] {
@@ -124,6 +125,7 @@ fn blocking_commands_end_on_timeout_and_client_unblock() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn other_clients_continue_while_one_is_blocked() {
     let cluster = start(ONE_WORKER);
     let here = key_of(&cluster, 0);
@@ -223,6 +225,7 @@ fn blocked_clients_follow_migrated_slots() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn shutdown_does_not_wait_for_blocked_clients() {
     let mut cluster = start(&["--cluster-drain-timeout", "0"]);
     let keys: Vec<String> = (0..2).map(|number| key_of(&cluster, number)).collect();
@@ -242,6 +245,7 @@ fn shutdown_does_not_wait_for_blocked_clients() {
 
 /// The owner is suspended for less than its lease. It then serves each blocked client once.
 #[test]
+#[ignore = "nightly"]
 fn a_resumed_owner_serves_each_blocked_client_once() {
     let cluster = start(&[]);
     let key = key_of(&cluster, 2);
@@ -264,6 +268,7 @@ fn a_resumed_owner_serves_each_blocked_client_once() {
 
 /// The owner stays suspended. A command with a timeout ends at most ten seconds after that timeout.
 #[test]
+#[ignore = "nightly"]
 fn commands_to_a_suspended_owner_end_in_bounded_time() {
     let cluster = start(&[ONE_WORKER, &["--gateway-hold-timeout", "500"]].concat());
     let key = key_of(&cluster, 2);

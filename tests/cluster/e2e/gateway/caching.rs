@@ -70,6 +70,7 @@ fn every_mode_reports_changes_on_all_nodes() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn only_the_wanted_keys_are_tracked() {
     let cluster = start(&[]);
     let marker = key_of(&cluster, 1);
@@ -96,6 +97,7 @@ fn only_the_wanted_keys_are_tracked() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn invalidations_are_not_merged_into_replies() {
     let cluster = start(&[]);
     let keys: Vec<String> = (0..3).map(|number| key_of(&cluster, number)).collect();
@@ -108,6 +110,7 @@ fn invalidations_are_not_merged_into_replies() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn invalidations_can_be_redirected_to_a_resp2_subscriber() {
     let cluster = start(&[]);
     let key = key_of(&cluster, 2);
@@ -157,6 +160,7 @@ impl Cache {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
     let mut cluster = start(SHORT_TIMEOUT);
     let keys: Vec<String> = (0..KEYS).map(|index| format!("c:{index}")).collect();

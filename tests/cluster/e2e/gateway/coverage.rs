@@ -56,6 +56,7 @@ fn a_flush_follows_slots_that_leave_a_late_node() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_key_survives_a_purge_at_either_port_while_slots_move() {
     let cluster = start(LINGER);
     let mut client = connect(&cluster, 0);
@@ -86,6 +87,7 @@ fn no_key_survives_a_purge_at_either_port_while_slots_move() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn hot_keys_cover_all_nodes_within_the_permissions_of_the_user() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 0);
@@ -113,6 +115,7 @@ fn hot_keys_cover_all_nodes_within_the_permissions_of_the_user() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn each_key_is_counted_and_listed_once_while_slots_move() {
     let cluster = start(LINGER);
     let mut client = connect(&cluster, 0).hello3();

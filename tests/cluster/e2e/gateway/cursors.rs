@@ -92,6 +92,7 @@ fn scans_go_on_after_a_move_of_their_database() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn scans_of_a_cluster_client_go_on_after_a_failover() {
     let mut cluster = start(SHORT_TIMEOUT);
     let mut client = cluster.client();
@@ -103,6 +104,7 @@ fn scans_of_a_cluster_client_go_on_after_a_failover() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn scans_end_if_a_client_alternates_between_primary_and_replica() {
     let cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
@@ -120,6 +122,7 @@ fn scans_end_if_a_client_alternates_between_primary_and_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn scans_go_on_after_a_restart_of_a_node_that_keeps_its_slots() {
     let mut cluster = Cluster::start(1, &["--dir", "{dir}"]);
     cluster.wait_ok();

@@ -71,6 +71,7 @@ fn a_drained_node_disconnects_its_subscribers_until_it_joins_again() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_that_has_stopped_for_a_restart_disconnects_its_subscribers() {
     let cluster = start(&["--dir", "{dir}", "--cluster-linger", "300", "--cluster-drain-timeout", "300"]);
     check_departure(&cluster, || cluster.signal(2, "TERM"));

@@ -179,6 +179,7 @@ fn every_kind_of_request_is_held() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_flood_is_slowed_until_the_hold_ends_with_the_slot_and_its_node() {
     const REQUESTS: i64 = 500;
     let mut cluster = start(&["--maxmemory-clients", "8mb", "--node-name", "at-{ip}"]);

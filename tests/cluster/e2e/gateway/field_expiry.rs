@@ -3,6 +3,7 @@
 use super::{connect, start};
 
 #[test]
+#[ignore = "nightly"]
 fn a_primary_removes_expired_fields_without_the_delay_of_copies() {
     // The index of a shard then has several sets, with hashes of both roles.
     const HASHES: usize = 1_500;

@@ -45,6 +45,7 @@ fn take_fill_lease(loader: &mut Client, key: &str) -> String {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_wait_ends_at_client_unblock_and_when_the_client_leaves() {
     let cluster = start(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);
     advance_clocks(&cluster, 0);
@@ -78,6 +79,7 @@ fn a_wait_ends_at_client_unblock_and_when_the_client_leaves() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_rename_between_nodes_revokes_fill_leases_and_removes_a_stale_source() {
     let cluster = start(&["--cluster-replicas", "0", "--enable-debug-command", "yes"]);
     let source = key_of(&cluster, 1);
@@ -163,6 +165,7 @@ fn readers_wait_for_a_fill_without_holding_up_the_link() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_wait_ends_with_its_permission_and_causes_no_traffic() {
     let cluster = start(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);
     advance_clocks(&cluster, 0);
@@ -200,6 +203,7 @@ fn a_wait_ends_with_its_permission_and_causes_no_traffic() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_flood_ends_no_fill_lease_of_another_user_of_the_same_link() {
     let cluster = start(&["--threads", "1", "--maxmemory", "64mb", "--cluster-replicas", "0"]);
     let mut loader = connect(&cluster, 0);
@@ -221,6 +225,7 @@ fn a_flood_ends_no_fill_lease_of_another_user_of_the_same_link() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn random_histories_get_the_replies_of_redis() {
     let cluster = start(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);
     advance_clocks(&cluster, 0);
@@ -232,6 +237,7 @@ fn random_histories_get_the_replies_of_redis() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_ttl_of_a_rule_yields_after_a_key_has_moved_between_nodes() {
     let cluster = start(&["--prefix-rule", r#""" TTL 1000"#]);
     let source = key_of(&cluster, 1);

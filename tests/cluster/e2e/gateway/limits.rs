@@ -39,6 +39,7 @@ fn requests_are_sent_only_while_their_replies_fit_the_limit() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_slow_reader_gets_large_replies_that_follow_many_small_ones() {
     const REQUESTS: usize = 500;
     const VALUE_BYTES: usize = 100_000;
@@ -58,6 +59,7 @@ fn a_slow_reader_gets_large_replies_that_follow_many_small_ones() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn split_requests_respect_the_limit_of_a_slow_node() {
     const REQUESTS: usize = 400;
     const VALUE_BYTES: usize = 30_000;
@@ -92,6 +94,7 @@ fn split_requests_respect_the_limit_of_a_slow_node() {
 
 /// A new link costs a handshake.
 #[test]
+#[ignore = "nightly"]
 fn transactions_reuse_the_link_that_has_watched_keys() {
     let cluster = start_measured(&[]);
     let key = key_of(&cluster, 1);
@@ -133,6 +136,7 @@ fn replies_that_together_exceed_the_limit_fail_alone() {
 
 /// The eviction of the link would fail the requests of all other clients.
 #[test]
+#[ignore = "nightly"]
 fn a_reply_of_too_many_large_values_fails_alone() {
     let cluster = start_measured(&["--maxmemory-clients", "16mb"]);
     let key = key_of(&cluster, 1);

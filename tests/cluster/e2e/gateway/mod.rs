@@ -296,6 +296,7 @@ fn expected_count(index: usize, keys: usize) -> usize {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn client_reply_off_and_skip_suppress_replies() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 0);
@@ -367,6 +368,7 @@ fn transactions_work_where_keys_share_a_slot() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn large_values_and_large_pipelines_pass() {
     let cluster = start(&[]);
     for number in 0..3 {
@@ -449,6 +451,7 @@ fn redis_cli_and_redis_py_work_without_cluster_mode() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn early_requests_and_disconnects_do_not_affect_other_clients() {
     let cluster = start(ONE_WORKER);
     let far = key_of(&cluster, 1);
@@ -475,6 +478,7 @@ fn early_requests_and_disconnects_do_not_affect_other_clients() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_reply_beyond_the_limit_leaves_the_shared_link_open() {
     let cluster = start(&["--maxmemory-clients", "8mb"]);
     let mut direct = cluster.connect(1);

@@ -108,6 +108,7 @@ fn requests_for_a_key_take_effect_in_order_while_slots_move() {
 
 /// A RESP2 client would take the message for the expected reply.
 #[test]
+#[ignore = "nightly"]
 fn messages_do_not_arrive_between_a_request_and_its_reply() {
     let cluster = start(ONE_WORKER);
     let key = key_of(&cluster, 1);

@@ -53,6 +53,7 @@ fn read_without(cluster: &Cluster, lost: usize, database: usize, keys: &[String]
 }
 
 #[test]
+#[ignore = "nightly"]
 fn replicas_answer_for_a_killed_leader() {
     for flags in [
         &["--guard", "yes"][..],
@@ -68,6 +69,7 @@ fn replicas_answer_for_a_killed_leader() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_answers_for_the_keys_of_a_database_but_not_for_its_size() {
     let mut cluster = start_measured(&[]);
     let keys = fill(&cluster, 1);
@@ -82,6 +84,7 @@ fn a_replica_answers_for_the_keys_of_a_database_but_not_for_its_size() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn replicas_answer_for_a_suspended_node_but_never_before_a_write_of_the_connection() {
     let cluster = start_measured(&[]);
     let mut keys = fill(&cluster, 0);
@@ -100,6 +103,7 @@ fn replicas_answer_for_a_suspended_node_but_never_before_a_write_of_the_connecti
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_replica_answers_without_acknowledgements_or_to_a_client_that_caches() {
     for (acks, first) in [("none", "PING"), ("auto", "CLIENT TRACKING on BCAST")] {
         let mut cluster = start_measured(&["--cluster-write-acks", acks]);
@@ -114,6 +118,7 @@ fn no_replica_answers_without_acknowledgements_or_to_a_client_that_caches() {
 
 /// The write and the read share the gateway's link to the primary.
 #[test]
+#[ignore = "nightly"]
 fn a_read_passes_the_write_of_another_client_that_waits_for_a_suspended_replica() {
     let cluster = start_measured(ONE_WORKER);
     let mut replica = cluster.connect(2);
@@ -175,6 +180,7 @@ fn start_for_pauses() -> Cluster {
 
 /// A replica may lack a write that the primary has acknowledged.
 #[test]
+#[ignore = "nightly"]
 fn a_read_behind_a_write_runs_once_at_the_primary() {
     let send = |client: &mut Client, key: &str| {
         client.send_raw(format!("SET {key} new\r\nSTRLEN {key}\r\n").as_bytes());
@@ -186,6 +192,7 @@ fn a_read_behind_a_write_runs_once_at_the_primary() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_read_passes_writes_that_fill_the_link_to_a_suspended_node() {
     let value = "x".repeat(BACKLOG_MAX_BYTES);
     send_during_pause(&start_for_pauses(), |client, key| client.send(&["SET", key, &value]), &["OK"]);

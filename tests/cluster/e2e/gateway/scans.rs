@@ -27,6 +27,7 @@ fn scan(client: &mut Client) -> HashSet<String> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_scan_returns_every_key_while_slots_migrate() {
     let mut cluster = start(LINGER);
     // Many keys share a slot, so that some slots move in the middle of their scan.

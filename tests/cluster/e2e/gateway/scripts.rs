@@ -45,6 +45,7 @@ fn connections_with_a_script(cluster: &Cluster, number: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_script_is_not_retried_after_a_lost_connection() {
     let cluster = start(NEVER_BUSY);
     let key = key_of(&cluster, 1);
@@ -104,6 +105,7 @@ fn transactions_do_not_change_the_shared_connection() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn script_kill_works_through_any_gateway() {
     let cluster = start(&[]);
     for (owner, killer) in [(0, 0), (0, 2), (1, 0), (1, 2)] {
@@ -162,6 +164,7 @@ fn free_key(cluster: &Cluster, number: usize) -> String {
 /// A slow script must not block the shared connection. Clients that need its keys wait until it ends, without
 /// a timeout.
 #[test]
+#[ignore = "nightly"]
 fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
     const WAITING: usize = 5;
     let cluster = start(NEVER_BUSY);
@@ -195,6 +198,7 @@ fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
 /// even if another client on the same connection has confirmed its own refusal. The node is kept busy in
 /// between.
 #[test]
+#[ignore = "nightly"]
 fn requests_refused_during_a_script_keep_their_order() {
     const BITS_BYTES: usize = 8 << 20;
     /// Number of reads that keep the node busy. Each exceeds what the node reads at once.
@@ -238,6 +242,7 @@ fn requests_refused_during_a_script_keep_their_order() {
 
 /// BUSY must also reach a new gateway connection, whose first commands the node refuses, too.
 #[test]
+#[ignore = "nightly"]
 fn every_gateway_gets_busy_while_a_script_exceeds_the_threshold() {
     let cluster = start(&["--busy-reply-threshold", "20"]);
     let key = key_of(&cluster, 1);
@@ -258,6 +263,7 @@ fn every_gateway_gets_busy_while_a_script_exceeds_the_threshold() {
 
 /// The part for the node with the script waits until the script ends.
 #[test]
+#[ignore = "nightly"]
 fn commands_for_all_nodes_wait_for_a_script() {
     let cluster = start(NEVER_BUSY);
     let keys = [0, 1].map(|number| key_of(&cluster, number));
@@ -292,6 +298,7 @@ fn missing_scripts_are_loaded_on_demand() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn scripts_and_commands_in_a_pipeline_keep_their_order() {
     let cluster = start(&[]);
     for number in 0..2 {
@@ -319,6 +326,7 @@ fn scripts_and_commands_in_a_pipeline_keep_their_order() {
 /// A script that has written cannot leave its thread, so the others do. Those that wait for another node are
 /// disconnected, but a client that is blocked there stays.
 #[test]
+#[ignore = "nightly"]
 fn clients_continue_when_a_script_holds_their_thread() {
     // Ends when the subscriber disconnects.
     const SCRIPT: &str = "redis.call('SET', KEYS[1], 1) \

@@ -71,6 +71,7 @@ fn errors_count_at_the_node_of_the_client() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_failover_shows_the_errors_that_clients_have_got() {
     let mut cluster = start_measured(SHORT_TIMEOUT);
     let key = key_of(&cluster, 2);
@@ -106,6 +107,7 @@ fn a_failover_shows_the_errors_that_clients_have_got() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_start_of_a_cluster_and_its_status_cause_no_errors() {
     let mut cluster = Cluster::prepare(&["--gateway-port", &GATEWAY_PORT.to_string()]);
     let numbers = [(); 3].map(|()| cluster.add_address());
@@ -132,6 +134,7 @@ fn the_start_of_a_cluster_and_its_status_cause_no_errors() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_read_that_the_gateway_repeats_counts_once() {
     let cluster =
         start_measured(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);

@@ -57,6 +57,7 @@ fn transactions_are_split_by_slot() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn pushes_and_publications_wait_for_the_replicas_of_the_gateways_own_node() {
     let cluster = start(&[]);
     let mut direct = cluster.connect(0);

@@ -72,6 +72,7 @@ fn check_timed_keys(client: &mut Client, tag: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn times_are_converted_between_the_clocks_of_two_nodes() {
     let cluster = start(&["--cluster-replicas", "0", "--enable-debug-command", "yes"]);
     move_database(&cluster, 1, 1);
@@ -101,6 +102,7 @@ fn times_are_converted_between_the_clocks_of_two_nodes() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn one_of_two_clients_that_rename_a_key_succeeds() {
     let cluster = start(&[]);
     let source = &key_of(&cluster, 2);
@@ -123,6 +125,7 @@ fn one_of_two_clients_that_rename_a_key_succeeds() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_write_is_lost_while_its_key_is_renamed() {
     let mut cluster = start(&[]);
     let source = key_of(&cluster, 1);
@@ -168,6 +171,7 @@ fn no_write_is_lost_while_its_key_is_renamed() {
 
 /// After the failover, it could overwrite what the client has written over its next connection.
 #[test]
+#[ignore = "nightly"]
 fn a_held_rename_ends_when_its_client_leaves() {
     let mut cluster = start(&[]);
     let [source, destination] = [0, 2].map(|number| key_of(&cluster, number));

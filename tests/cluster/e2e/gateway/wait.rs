@@ -36,6 +36,7 @@ fn writes_that_it_confirms_survive_a_crash() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn it_does_not_count_a_replica_without_the_writes() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 0);

@@ -91,6 +91,7 @@ fn a_database_does_all_that_needs_one_node() {
 
 /// The worker of the job queue arq starts with INFO and DBSIZE in a transaction.
 #[test]
+#[ignore = "nightly"]
 fn a_transaction_gets_reports_on_the_node_of_its_database() {
     let cluster = start(&[]);
     let mut run_ids = HashSet::new();
@@ -184,6 +185,7 @@ fn commands_on_all_keys_cover_the_selected_database() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_pipeline_keeps_its_order_over_databases() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 0);
@@ -231,6 +233,7 @@ fn keys_are_moved_and_copied_between_databases() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn subscribers_and_caching_clients_learn_of_changes_on_any_node() {
     let cluster = start(&[]);
     let mut subscriber = connect(&cluster, 0);
@@ -263,6 +266,7 @@ fn subscribers_and_caching_clients_learn_of_changes_on_any_node() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_monitor_sees_each_command_of_its_gateway_once() {
     let cluster = start(&[]);
     let mut monitor = connect(&cluster, 0);
@@ -291,6 +295,7 @@ fn a_monitor_sees_each_command_of_its_gateway_once() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_reader_waits_for_a_fill_in_its_database() {
     let cluster = start(&[]);
     for database in DATABASES {
@@ -306,6 +311,7 @@ fn a_reader_waits_for_a_fill_in_its_database() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_default_database_takes_the_place_of_database_0() {
     let cluster = start(&["--gateway-default-database", "3"]);
     for number in 0..3 {

@@ -60,6 +60,7 @@ fn work(client: &mut Client, stop: &AtomicBool) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn clients_follow_their_databases() {
     let mut cluster = start(LINGER);
     let mut workers = DATABASES.map(|database| connect_to(&cluster, 0, database));
@@ -103,6 +104,7 @@ fn clients_follow_their_databases() {
 
 /// The new owner knows neither the fill leases nor the deletions of the old one, and no reply may depend on them.
 #[test]
+#[ignore = "nightly"]
 fn a_move_changes_no_fill_after_a_deletion() {
     let cluster = start(&["--cluster-replicas", "0"]);
     move_database(&cluster, 1, 0);
@@ -124,6 +126,7 @@ fn a_move_changes_no_fill_after_a_deletion() {
 
 /// The thread for long scripts is busy, so the second script waits there while its database leaves.
 #[test]
+#[ignore = "nightly"]
 fn a_long_script_follows_its_database_with_its_user() {
     const SLOW: &str = "for i = 1, 20000000 do end return redis.call('del', 'k')";
     let cluster = start(&["--busy-reply-threshold", "600000"]);
