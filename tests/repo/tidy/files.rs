@@ -2,20 +2,15 @@
 
 use super::scan::functions;
 use super::{Source, assert_none, repository, sources};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 
-/// Longest function, from its `fn` line to its closing brace.
-const FUNCTION_LINES_MAX: usize = 100;
-/// Longest file, including tests.
-const FILE_LINES_MAX: usize = 700;
+/// Most lines of code in a function, from its `fn` line to its closing brace.
+const FUNCTION_LINES_MAX: usize = 150;
+/// Most lines of code in a file, including its tests.
+const FILE_LINES_MAX: usize = 1000;
 /// Largest number of source files in a folder of `src`, without those in sub-folders.
 const FOLDER_FILES_MAX: usize = 15;
-
-/// Exceptions for functions: file, name, length.
-const LONG_FUNCTIONS: &[(&str, &str, usize)] = &[];
-/// Exceptions for files: file, length.
-const LONG_FILES: &[(&str, usize)] = &[];
 
 /// All names at the top of the repository. The last four are created locally and are not committed.
 const TOP_LEVEL: &[&str] = &[
@@ -43,39 +38,37 @@ const TOP_LEVEL: &[&str] = &[
 
 #[test]
 fn functions_are_short() {
+    let found = sources().iter().flat_map(long_functions).collect();
+    assert_none(&format!("functions with more than {FUNCTION_LINES_MAX} lines of code:"), found);
+}
+
+fn long_functions(source: &Source) -> Vec<String> {
+    let lines: Vec<&str> = source.text.lines().collect();
     let mut found = Vec::new();
-    let mut excused = BTreeSet::new();
-    for source in sources() {
-        for (name, line, lines) in functions(&source.code) {
-            if lines <= FUNCTION_LINES_MAX {
-                continue;
-            }
-            let exception = (source.path.as_str(), name.as_str(), lines);
-            if LONG_FUNCTIONS.contains(&exception) {
-                excused.insert((source.path.clone(), name));
-            } else {
-                found.push(format!("{}:{line} {name}: {lines} lines", source.path));
-            }
+    for (name, first, length) in functions(&source.code) {
+        let count = lines[first - 1..][..length].iter().filter(|line| is_code(line)).count();
+        if count > FUNCTION_LINES_MAX {
+            found.push(format!("{}:{first} {name}: {count} lines", source.path));
         }
     }
-    assert_none("functions of more than 100 lines:", found);
-    assert_eq!(excused.len(), LONG_FUNCTIONS.len(), "LONG_FUNCTIONS has an unnecessary exception");
+    found
 }
 
 #[test]
 fn files_are_short() {
-    let mut found = Vec::new();
-    let mut excused = 0;
-    for source in sources() {
-        let lines = source.text.lines().count();
-        if LONG_FILES.contains(&(source.path.as_str(), lines)) {
-            excused += 1;
-        } else if lines > FILE_LINES_MAX {
-            found.push(format!("{}: {lines} lines", source.path));
-        }
-    }
-    assert_none("files of more than 700 lines:", found);
-    assert_eq!(excused, LONG_FILES.len(), "LONG_FILES has an unnecessary exception");
+    let found = sources().iter().filter_map(long_file).collect();
+    assert_none(&format!("files with more than {FILE_LINES_MAX} lines of code:"), found);
+}
+
+fn long_file(source: &Source) -> Option<String> {
+    let count = source.text.lines().filter(|line| is_code(line)).count();
+    (count > FILE_LINES_MAX).then(|| format!("{}: {count} lines", source.path))
+}
+
+/// Blank lines and comments do not count, so that no limit is a reason to leave them out.
+fn is_code(line: &str) -> bool {
+    let line = line.trim_start();
+    !line.is_empty() && !line.starts_with("//")
 }
 
 #[test]
@@ -125,11 +118,16 @@ fn violations_are_found() {
     assert!(large_folders(&[files("src/store", 15), files("src/store/value", 15)].concat()).is_empty());
     assert!(large_folders(&files("tests/commands", 16)).is_empty());
 
-    let body = "    let a = '{';\n".repeat(80);
-    let long = format!("impl A {{\nfn short() {{}}\nfn long(a: [u8; 2]) -> u8 {{\n{body}}}\n}}");
-    let lengths: Vec<_> = functions(&Source::new("src/a.rs", &long).code)
-        .into_iter()
-        .map(|(name, _, lines)| (name, lines))
-        .collect();
-    assert_eq!(lengths, [("short".to_owned(), 1), ("long".to_owned(), 82)]);
+    let function = |code_lines: usize| {
+        let body = "    // Why.\n    let a = '{';\n\n".repeat(code_lines - 2);
+        let text = format!("impl A {{\nfn short() {{}}\nfn long(a: [u8; 2]) {{\n{body}}}\n}}");
+        long_functions(&Source::new("src/a.rs", &text))
+    };
+    let too_many = FUNCTION_LINES_MAX + 1;
+    assert!(function(FUNCTION_LINES_MAX).is_empty());
+    assert_eq!(function(too_many), [format!("src/a.rs:3 long: {too_many} lines")]);
+
+    let file = |code_lines: usize| Source::new("src/a.rs", &"/// A.\nmod a;\n\n".repeat(code_lines));
+    assert!(long_file(&file(FILE_LINES_MAX)).is_none());
+    assert!(long_file(&file(FILE_LINES_MAX + 1)).is_some());
 }

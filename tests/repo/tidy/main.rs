@@ -1,7 +1,7 @@
 //! Rules that no compiler checks: import cycles within a crate, lengths, style, banned calls, and the links of the pages.
 //!
-//! Every rule reads raw text and knows neither macros nor types. Lists of exceptions may only shrink: an
-//! unnecessary exception fails its test. Each rule also has a test with a violation that it must find.
+//! Every rule reads raw text and knows neither macros nor types.
+//! Each rule also has a test with a violation that it must find.
 
 mod bans;
 mod debug_format;
