@@ -34,6 +34,7 @@ fn violations_are_found() {
     let sends = |text: &str, name: &str| has_command(&command_lines(text).into_iter().collect(), name);
     assert!(sends("client.check(\"SET k v\", \"OK\");", "SET"));
     assert!(sends("client.cmd(&[\"CLIENT\", \"ID\"]);", "CLIENT ID"));
+    assert!(sends("&[\n    \"CLIENT\",\n    \"ID\",\n]", "CLIENT ID"));
     assert!(sends("    SET k v => OK", "SET"));
     assert!(!sends("client.check(\"SETNX k v\", \"1\");", "SET"));
 }
@@ -44,10 +45,17 @@ fn checks_replies(file: &str) -> bool {
 
 /// All that may be a command line in `text`, in upper case: the rest of a line after a quote, and each line of a script.
 fn command_lines(text: &str) -> Vec<String> {
+    // The words of an array are on one line, or each on its own.
+    let lines: Vec<&str> = text.lines().map(str::trim_start).collect();
+    let one_line = lines.join("\n").replace("\", \"", " ");
+    let own_lines = one_line.replace("\",\n\"", " ");
+
+    // Strings on their own lines may also be whole commands, so both readings count.
     let mut found = Vec::new();
-    for line in text.to_ascii_uppercase().replace("\", \"", " ").lines() {
-        found.push(line.trim_start().to_owned());
+    for line in one_line.lines().chain(own_lines.lines()) {
+        let line = line.to_ascii_uppercase();
         found.extend(line.match_indices('"').map(|(at, _)| line[at + 1..].to_owned()));
+        found.push(line);
     }
     found
 }
