@@ -15,18 +15,12 @@ def add_option(parser):
     parser.add_argument("--corpora", type=pathlib.Path, default=default, metavar="DIR", help="default: target/corpora")
 
 
-def lack(folder, name):
-    """A sentence that says how to build a missing corpus, or None if it exists."""
-    if not (folder / f"{name}.jsonl").exists():
-        return f"The corpus {name} is missing. Build it with: tests/bench/corpora {folder} {name}"
-    return None
-
-
 def pairs(folder, name):
     """Yields each key with its value, in the order of the source."""
-    if message := lack(folder, name):
-        raise SystemExit(message)
-    with (folder / f"{name}.jsonl").open("rb") as file:
+    path = folder / f"{name}.jsonl"
+    if not path.exists():
+        raise SystemExit(f"The corpus {name} is missing. Build it with: tests/bench/corpora {folder} {name}")
+    with path.open("rb") as file:
         for line in file:
             # A parser of JSON would take several times as long.
             key, _, value = line[len(b'{"key": "') : -len(b'"}\n')].rpartition(b'", "value": "')

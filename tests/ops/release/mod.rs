@@ -161,6 +161,6 @@ fn workflows_and_scripts_pass_their_linters() {
     let workflows = pages::files(".github/workflows", ".yml");
     assert!(!workflows.is_empty());
     output_of(Command::new("actionlint").args(workflows).current_dir(in_repository("")));
-    let scripts = ".ci/run docker/{build,release} docker/image/{bash,*.sh} docker/package/{build,p*} tests/{run,build-commit,last-release,ops/release/arm64}";
+    let scripts = ".ci/run docker/{build,release} docker/image/{bash,*.sh} docker/package/{build,p*} tests/{run,last-release,ops/release/arm64}";
     output_of(&mut bash(&in_repository(""), &format!("shellcheck {scripts}")));
 }
