@@ -209,13 +209,16 @@ pub fn end(
         Ok(())
     };
     let options = SaveOptions { pace: SavePace::Full, node: node.as_ref(), progress: &progress };
-    let saves = || {
+    let save_file = || {
         let has_keys =
             !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
-        has_keys && hub.keeps_keys_at_shutdown()
+        if !has_keys || !hub.keeps_keys_at_shutdown() {
+            return Ok(());
+        }
+        let recipient = if hub.ends_with_rdb_file() { Recipient::Anyone } else { Recipient::Successor };
+        file::save(hub, recipient, options)
     };
-    let recipient = || if hub.ends_with_rdb_file() { Recipient::Anyone } else { Recipient::Successor };
-    let save_file = || if saves() { file::save(hub, recipient(), options) } else { Ok(()) };
+
     // A node saves while it still redirects clients, because its supervisor may not wait for both.
     if node.is_some() {
         jobs.stop();
