@@ -229,7 +229,7 @@ fn the_status_shows_the_progress_of_a_restart() {
         assert!(text.contains("is loading the snapshot: 25 %, about ") && text.contains(" s left"), "{text}");
     }
     hub.shutdown_signal.request(ShutdownMode::Graceful, "the test");
-    drop(server.wait());
+    server.wait();
     // A child that another test is starting has a copy of the listener until it runs its program.
     cluster.wait("the address is free", || cluster.dial(2).is_err());
 
