@@ -11,7 +11,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# A node takes up to 75 % of the memory limit for data, and a thread for each core of the CPU limit.
+# A node takes up to 75 % of the memory limit for data, and at most a thread for each core of the CPU limit.
 # Kubernetes requests as much as the limits, unless you add `requests`.
 resources:
   limits:

@@ -30,6 +30,10 @@ const INT_MAX: i64 = i32::MAX as i64;
 const SIZE_MAX: u64 = i64::MAX as u64;
 /// Minimum of `lua-memory-limit`.
 const LUA_LIMIT_MIN: u64 = 1 << 20;
+/// Most workers when `threads` is 0. A container without a CPU limit sees all cores of its host.
+const DEFAULT_WORKERS_MAX: usize = 16;
+/// Minimum memory per worker when `threads` is 0. Each takes 1 to 2 MB beside the ledger, which must fit into the margin.
+const WORKER_BYTES_MIN: u64 = 32 << 20;
 /// Shards per worker when `shards` is 0; enough to make lock contention rare.
 const SHARDS_PER_WORKER: usize = 8;
 /// Minimum memory per shard when `shards` is 0. With values of mixed sizes, each shard has about 400 KB of free cells.
@@ -140,7 +144,8 @@ parameters! {
         tls_cluster: bool = Param::typed("tls-cluster", "no");
     }
     "Threads" {
-        /// Worker threads; 0 for one per available core (CPU affinity and container quota).
+        /// Worker threads; 0 for one per available core (CPU affinity and container quota), but at most 16, and at
+        /// most one for each 32 MB of `maxmemory` at the start.
         threads: u64 = Param::integer("threads", 0, 1024, "0");
         /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread,
         /// or fewer with a small `maxmemory`. A cluster node has at most 128.
@@ -154,7 +159,8 @@ parameters! {
         maxmemory: MemoryLimit = Param::typed("maxmemory", "auto").mutable();
         /// Limit for the buffers, transactions, subscriptions, scripts and tracked keys of all clients together: bytes,
         /// or a percentage of `maxmemory`. 0 for no limit. `auto` is an eighth of `maxmemory` and 12 MB, and more while the cache has
-        /// room. Near the limit, large requests and replies wait. Beyond it, the largest clients are disconnected.
+        /// room. With `auto`, keys are evicted for larger requests and replies, up to half of `maxmemory`. Beyond the limit, the
+        /// largest clients are disconnected.
         maxmemory_clients: ClientsLimit = Param::typed("maxmemory-clients", "auto").mutable();
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
@@ -270,7 +276,7 @@ parameters! {
             "normal 0 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60",
         ).mutable().many();
         /// Size of a client's unread replies above which its next requests wait; 0 for no limit. If the client
-        /// keeps sending without reading, up to 64 MB are buffered.
+        /// keeps sending without reading, its requests are buffered.
         client_output_high_watermark: u64 =
             Param::memory("client-output-high-watermark", 0, SIZE_MAX, "1mb").mutable();
         /// Maximum number of keys in the invalidation table of CLIENT TRACKING; 0 for no limit. Beyond it, the
@@ -482,12 +488,20 @@ impl Config {
         }
     }
 
-    /// Worker threads to start: `threads`, or the available cores.
+    /// Worker threads to start: `threads`, or as many as suit the available cores and `maxmemory`.
     pub fn worker_count(&self) -> usize {
         match self.threads {
-            0 => container::cores(),
+            0 => self.default_worker_count(container::cores()),
             threads => threads as usize,
         }
+    }
+
+    fn default_worker_count(&self, cores: usize) -> usize {
+        let by_memory = match self.maxmemory.bytes() {
+            0 => usize::MAX,
+            bytes => (bytes / WORKER_BYTES_MIN) as usize,
+        };
+        cores.min(by_memory).clamp(1, DEFAULT_WORKERS_MAX)
     }
 
     /// Applies dependencies between parameters: seeds enable the cluster. A cluster has all databases, because any
@@ -649,7 +663,24 @@ mod tests {
     }
 
     #[test]
-    fn zero_means_one_thread_a_core_and_shards_are_a_power_of_two() {
+    fn the_default_number_of_workers_follows_the_cores_and_the_memory() {
+        let mut config = Config::default();
+        let maxmemory = crate::param::find("maxmemory").expect("a parameter");
+        for (limit, cores, workers) in [
+            ("1mb", 64, 1),
+            ("70mb", 64, 2),
+            ("166mb", 64, 5),
+            ("64gb", 64, 16),
+            ("0", 64, 16),
+            ("64gb", 4, 4),
+        ] {
+            assert!(maxmemory.assign(&mut config, limit).is_ok());
+            assert_eq!(config.default_worker_count(cores), workers, "{limit} and {cores} cores");
+        }
+    }
+
+    #[test]
+    fn shards_are_a_power_of_two() {
         let mut config = Config::default();
         assert!(config.worker_count() >= 1);
         assert!(config.shard_count().is_power_of_two());

@@ -107,7 +107,11 @@ const SESSIONS_RESUME: &str = "clients can always resume recent TLS sessions; tu
 
 /// The server starts without these features, and warns.
 const WARNED: &[Lacking] = &[
-    lacking(&["io-threads"], &["1"], "the server has a thread for each core; `threads` sets their number"),
+    lacking(
+        &["io-threads"],
+        &["1"],
+        "the server chooses its threads by cores and memory; `threads` sets their number",
+    ),
     lacking(&["pidfile"], &[""], "the server writes no such file; take its process id from its supervisor"),
     lacking(&["syslog-enabled"], &["no"], "the log goes to the standard output, or to `logfile`"),
     lacking(&["oom-score-adj"], &["no"], "set the score in the supervisor, as with systemd's OOMScoreAdjust"),
