@@ -26,8 +26,6 @@ pub const SMALL_WRITE_BYTES: usize = 4096;
 const DRAIN_DIVISOR: i64 = 8;
 /// Buffers come and go, so the data of a full node dips by up to its allowance divided by this.
 const DIP_DIVISOR: i64 = 8;
-/// In a shortage, a client must send or receive [a part of its memory](progress_bytes) in this time.
-pub const PROGRESS_MS: u64 = 3_000;
 /// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then it evicts for them.
 pub const COPY_WAIT_MS: u64 = 30_000;
 /// A missing node is expected back for this time. No key is evicted to replace its copies.
@@ -49,11 +47,6 @@ pub fn safe_limit_bytes(container_bytes: u64) -> u64 {
     limit_bytes.max(container_bytes / 4)
 }
 
-/// The bytes that a client with this much memory must move in [`PROGRESS_MS`].
-pub fn progress_bytes(client_bytes: usize) -> u64 {
-    (client_bytes as u64).div_ceil(ALLOWANCE_DIVISOR.cast_unsigned())
-}
-
 /// `whole` × `part` ÷ `parts`.
 fn portion(whole: i64, part: i64, parts: i64) -> i64 {
     (i128::from(whole) * i128::from(part) / i128::from(parts.max(1))) as i64
@@ -73,12 +66,10 @@ pub struct Budget {
     pub copies: i64,
     /// The part of the data that goes away without an eviction: sparse slabs, and slots that are being purged.
     pub leaving: i64,
-    /// The buffers of clients, held requests, Lua and the plain copies of hot values, apart from `turn`.
+    /// The buffers of clients, held requests, Lua and the plain copies of hot values.
     pub clients: i64,
-    /// The part of `clients` that belongs to requests which have begun to run, and so cannot wait any more.
+    /// The part of `clients` for which keys are evicted: the requests and replies of clients that have authenticated.
     pub in_flight: i64,
-    /// The memory of the one client that may go on in a shortage.
-    pub turn: i64,
 }
 
 /// What the timer knows beyond the ledger.
@@ -181,31 +172,12 @@ impl Budget {
         self.excess() >= -self.last_eighth()
     }
 
-    /// The size above which data is evicted at once, whoever has added it. Of the memory of clients, only the turn and requests in
+    /// The size above which data is evicted at once, whoever has added it. Of the memory of clients, only requests and replies in
     /// flight can push it below the limit.
     #[inline]
     pub fn data_max(&self) -> i64 {
-        let clients_max =
-            if self.turn == 0 { self.clients_max_by_eviction() } else { self.share() + self.margin() };
-        (self.limit + self.overdraft()).min(self.ceiling() - self.turn - self.clients.min(clients_max))
-    }
-
-    /// The room for one more copy of `relayed` bytes, which are on their way from or to another node. They are copied into a reply, a value
-    /// or the log under a lock, where nothing can be evicted.
-    pub fn transient(&self, relayed: i64) -> i64 {
-        relayed.clamp(0, self.margin() / 2)
-    }
-
-    /// The memory of clients for which keys are evicted. They must give back whatever else they have taken beyond the margin.
-    #[inline]
-    pub fn clients_max_by_eviction(&self) -> i64 {
-        self.margin() + self.in_flight.min(self.share())
-    }
-
-    /// The memory that clients keep from a full cache.
-    pub fn displaced(&self) -> i64 {
-        let is_full = self.data + self.last_eighth() >= self.data_max();
-        if is_full { (self.limit - self.data_max()).max(0) } else { 0 }
+        let clients = self.clients.min(self.margin() + self.in_flight.min(self.share()));
+        (self.limit + self.overdraft()).min(self.ceiling() - clients)
     }
 
     /// The size to which a client's write evicts before it adds `wanted`. It frees as much as it adds and what a small write
@@ -232,7 +204,7 @@ impl Budget {
     pub fn room_for_write(&self, earlier: i64, is_script: bool) -> i64 {
         // The heap of a script may grow after its writes, so half of the margin stays free for it.
         let heap = if is_script { self.margin() / 2 } else { 0 };
-        let taken = self.data + self.turn + heap + (self.clients - self.margin() / 2).max(0);
+        let taken = self.data + heap + (self.clients - self.margin() / 2).max(0);
         // A result that is larger than the limit could never stay.
         (self.ceiling() - taken).min(self.limit).max(self.allowance() - earlier).max(0)
     }
@@ -318,25 +290,26 @@ impl Budget {
         self.share().max(self.margin())
     }
 
-    /// The longest argument of a command that stores nothing. No key is evicted for it.
-    pub fn unstored_argument_max(&self) -> i64 {
-        self.clients_max() - self.margin() / 2
-    }
-
     /// The limit for the Lua heap of a script. A running script can neither wait nor evict, so it may pass the ceiling by half of the margin.
     #[inline]
     pub fn heap_max(&self) -> i64 {
-        let room = (self.ceiling() - self.data - self.turn - self.clients).max(0);
+        let room = (self.ceiling() - self.data - self.clients).max(0);
         (room + self.margin() / 2).min(self.margin())
     }
 
-    /// The most memory of all clients together. It includes memory that the data leaves free.
+    /// The most memory of all clients together without an eviction. It includes memory that the data leaves free.
     #[inline]
     pub fn clients_max(&self) -> i64 {
-        (self.ceiling() - self.data).clamp(self.margin(), self.share() + self.margin())
+        (self.ceiling() - self.data).clamp(self.margin(), self.clients_max_by_eviction())
     }
 
-    /// The bytes that clients may take until there is a shortage, in which they take turns. The last half of the margin is for
+    /// The most memory of all clients together if keys are evicted for them.
+    #[inline]
+    pub fn clients_max_by_eviction(&self) -> i64 {
+        self.margin() + self.share()
+    }
+
+    /// The bytes that clients may take until connections stop reading ahead. The last half of the margin is for
     /// memory that cannot wait, such as messages and the replies of writes.
     #[inline]
     pub fn room_for_clients(&self) -> i64 {
@@ -350,10 +323,10 @@ impl Budget {
         self.margin() + self.free().min(self.share()) - self.clients
     }
 
-    /// The part of the limit that neither the data nor the turn takes.
+    /// The part of the limit that the data does not take.
     #[inline]
     fn free(&self) -> i64 {
-        (self.limit - self.data - self.turn).max(0)
+        (self.limit - self.data).max(0)
     }
 }
 
@@ -366,7 +339,7 @@ mod tests {
 
     /// Limits from 1 MB to 1 TB, with each account anywhere up to the ceiling.
     fn budgets() -> impl Strategy<Value = Budget> {
-        (20..40_u32, 0..1_u64 << 20, vec(0..=1000_i64, 6)).prop_map(|(bits, odd, permille)| {
+        (20..40_u32, 0..1_u64 << 20, vec(0..=1000_i64, 5)).prop_map(|(bits, odd, permille)| {
             let empty = Budget::of((1 << bits) + odd);
             let data = empty.ceiling() * permille[0] / 1000;
             Budget {
@@ -374,8 +347,7 @@ mod tests {
                 data,
                 copies: data * permille[2] / 1000,
                 clients: empty.ceiling() * permille[3] / 1000,
-                in_flight: empty.ceiling() * permille[3].min(permille[5]) / 1000,
-                turn: empty.request_max() * permille[4] / 1000,
+                in_flight: empty.ceiling() * permille[3].min(permille[4]) / 1000,
                 ..empty
             }
         })
@@ -385,14 +357,12 @@ mod tests {
         #[test]
         fn the_ledger_stays_below_the_ceiling_if_each_taker_keeps_its_bound(budget in budgets()) {
             let budget = Budget { data: budget.data.min(budget.data_max()), ..budget };
-            prop_assert!(budget.data + budget.turn + budget.clients.min(budget.clients_max()) <= budget.ceiling());
+            prop_assert!(budget.data + budget.clients.min(budget.clients_max()) <= budget.ceiling());
         }
 
         #[test]
-        fn only_the_turn_and_requests_in_flight_evict_below_the_limit(budget in budgets()) {
-            let without_turn = Budget { turn: 0, ..budget };
-            prop_assert!(without_turn.data_max() >= budget.limit - budget.in_flight.min(budget.share()));
-            prop_assert_eq!(budget.clients_max(), without_turn.clients_max(), "a turn evicts no client");
+        fn only_requests_in_flight_evict_below_the_limit(budget in budgets()) {
+            prop_assert!(budget.data_max() >= budget.limit - budget.in_flight.min(budget.share()));
         }
 
         #[test]
@@ -405,7 +375,7 @@ mod tests {
 
         #[test]
         fn a_load_evicts_nothing_and_leaves_room_for_clients(budget in budgets(), wanted in 0..1_i64 << 30) {
-            let mut budget = Budget { data: budget.data.min(budget.level), clients: 0, in_flight: 0, turn: 0, ..budget };
+            let mut budget = Budget { data: budget.data.min(budget.level), clients: 0, in_flight: 0, ..budget };
             let wanted = wanted.min(budget.data_max() - budget.data);
             budget.level = budget.level_after_load(wanted);
             budget.data += wanted;

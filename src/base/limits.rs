@@ -72,10 +72,8 @@ pub const BATCHING_RETRY_READS: u32 = 31;
 /// Highest value of `Config::backlog_bytes`.
 pub const BACKLOG_MAX_BYTES: usize = 16 * 1024 * 1024;
 /// A client that writes its pipeline before it reads the replies blocks when this backlog is full. If then neither
-/// side makes progress for this long, the server continues as Redis does: it executes and reads on.
+/// side makes progress for this long, the server reads the rest of the pipeline.
 pub const DEADLOCK_MS: u64 = 1000;
-/// Unsent replies up to which it then executes requests. Further ones wait, up to `client-query-buffer-limit`.
-pub const DEADLOCK_OUTPUT_BYTES: u64 = 64 * 1024 * 1024;
 /// Unsent replies above which nothing is read from a client that has not authenticated. Otherwise anyone could fill
 /// the memory by not reading the errors.
 pub const UNAUTHENTICATED_OUTPUT_BYTES: u64 = 16 * 1024;
@@ -98,6 +96,8 @@ pub const WAKE_BATCH: usize = 32;
 pub const UNSUBSCRIBE_BATCH: usize = 1024;
 /// A closing connection is cut off if its peer reads nothing for this long.
 pub const CLOSE_LINGER_MS: u64 = 10_000;
+/// A client whose input was refused counts as done with sending after this long a silence.
+pub const DISCARD_SILENCE_MS: u64 = 1000;
 /// Longest name of a client or of its library.
 pub const LABEL_MAX_BYTES: usize = 4096;
 /// Interval at which a worker checks a share of its connections for timeouts and limits.

@@ -278,7 +278,7 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         }
     }
     // The transaction and its watched keys must stay for a retry, so this cannot be left to the caller.
-    if cx.reply.has_grown() { cx.claim_reply_memory(start) } else { Ok(()) }
+    if cx.reply.is_truncated() { cx.claim_reply_memory(start) } else { Ok(()) }
 }
 
 /// After the transaction has turned replies off: drops the last command's reply, but keeps push messages.

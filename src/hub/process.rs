@@ -4,7 +4,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::Hub;
-use crate::memory::admission::Admissions;
 use crate::memory::grants::Grants;
 use crate::memory::import_monitor::ImportMonitor;
 use crate::memory::resident::ResidentMemory;
@@ -22,7 +21,6 @@ pub struct ProcessState {
     /// The number of evicted keys at the last check of the memory.
     pub(crate) checked_evictions: AtomicU64,
     pub import_monitor: ImportMonitor,
-    pub admissions: Admissions,
     pub(crate) grants: Mutex<Grants>,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
     pub background_paused: AtomicBool,
@@ -38,7 +36,6 @@ impl ProcessState {
             resident: ResidentMemory::with_current_baseline(),
             checked_evictions: AtomicU64::new(0),
             import_monitor: Default::default(),
-            admissions: Admissions::default(),
             grants: Mutex::default(),
             background_paused: AtomicBool::new(false),
         }

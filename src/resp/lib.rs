@@ -5,7 +5,6 @@
 //! args           arguments of a request        ahead   scans several complete requests
 //! reply          writer for RESP2 and RESP3    output  its buffer of copied and shared bytes
 //! long_input     the buffer of a long request, which its value keeps
-//! long_reply     lets one thread at a time build a long reply
 //! error          error replies and their texts
 //! reply_schema   the declared replies of commands
 //! reply_framing  finds the end and the elements of a reply without decoding it
@@ -17,7 +16,6 @@ pub mod args;
 pub mod error;
 pub mod inline;
 pub mod long_input;
-pub mod long_reply;
 pub mod output;
 pub mod reply;
 pub mod reply_framing;

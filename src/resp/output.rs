@@ -4,7 +4,6 @@
 //! only appended, and move at most once. The buffer does not interpret its content. It only knows where its writer
 //! has noted an error, and that note stays with the error when output is cut or moved.
 
-use crate::long_reply::LongReplyPermit;
 use bytes::Bytes;
 use larder_base::limits;
 use std::collections::VecDeque;
@@ -71,17 +70,10 @@ pub struct Output {
     /// A lower bound, which holds while `is_read`; 0 for none.
     pub(crate) read_limit_bytes: usize,
     pub(crate) is_read: bool,
-    /// The threads that share the room of `limit_bytes`, or 0. Growth beyond this one's part of `unguarded_bytes` needs the `permit`.
-    pub(crate) threads: usize,
-    /// What those threads may build together without the permit.
-    pub(crate) unguarded_bytes: usize,
-    pub(crate) permit: Option<LongReplyPermit>,
     /// Output was left out because of that bound, so the rest must not be sent.
     pub is_truncated: bool,
     /// The length of what was left out.
     pub(crate) omitted_bytes: usize,
-    /// The output has taken memory, or has tried to, since this was last reset.
-    pub(crate) has_grown: bool,
 }
 
 impl Output {
@@ -106,18 +98,12 @@ impl Output {
         let room = Some(limit_bytes).filter(|limit| *limit != 0).unwrap_or(usize::MAX);
         let room = room.saturating_sub(self.copied.len() - self.head);
         self.is_truncated |= additional_bytes > room;
-        self.has_grown = true;
         if self.is_truncated {
             self.omitted_bytes += additional_bytes;
         } else {
             // Growth needs the old and the new buffer at once. So the last step comes early, and its untouched pages cost nothing.
             let length = self.copied.len();
             let step = if length > room / LAST_STEP_FACTOR { room } else { length.max(additional_bytes) };
-            let is_long = self.threads > 1
-                && length + step > (self.unguarded_bytes / self.threads).max(limits::READ_BYTES);
-            if is_long && self.permit.is_none() {
-                self.permit = Some(LongReplyPermit::wait());
-            }
             self.copied.reserve_exact(step);
         }
         !self.is_truncated
@@ -347,7 +333,6 @@ impl Output {
 
     /// Appends bytes without copying them.
     pub fn append_shared(&mut self, bytes: Bytes) {
-        self.has_grown = true;
         self.push_segment(bytes, Owner::Output);
     }
 
@@ -410,7 +395,6 @@ impl Output {
             // A copy would take the memory of a long reply twice, so its buffer replaces this one.
             let earlier = std::mem::replace(&mut self.copied, other.copied);
             insert(&mut self.copied, 0, &earlier);
-            self.has_grown = true;
         } else {
             self.copied.extend_from_slice(&other.copied);
         }

@@ -137,7 +137,7 @@ impl Scanner {
         }
     }
 
-    /// The arguments of the request that the last scan found in `buf`. If it ended in a bulk string, those before that.
+    /// The arguments of the request that the last scan found in `buf`.
     #[inline]
     pub fn args<'a>(&'a self, buf: &'a [u8]) -> Args<'a> {
         let bytes = if self.inline { &self.words } else { buf };
@@ -147,12 +147,6 @@ impl Scanner {
     /// Whether the last scan ended within a request.
     pub fn is_inside_request(&self) -> bool {
         self.phase != ScanPhase::Start
-    }
-
-    /// The length of the bulk string in which the last scan ended; 0 if it ended elsewhere.
-    #[inline]
-    pub fn incomplete_bulk_bytes(&self) -> usize {
-        if self.phase == ScanPhase::Bulk { self.bulk_bytes } else { 0 }
     }
 
     /// Frees the memory of a large request that is done. The caller no longer needs its arguments.
@@ -518,7 +512,6 @@ mod tests {
         let wanted = |wanted_bytes| Scan::Incomplete { wanted_bytes };
         assert_eq!(scanner.scan(&input, &LIMITS), wanted(1002));
         assert!(scanner.is_inside_request());
-        assert_eq!(scanner.incomplete_bulk_bytes(), 1000);
         input.extend_from_slice(&[b'x'; 1001]);
         assert_eq!(scanner.scan(&input, &LIMITS), wanted(1));
         input[1020] = b'\r';

@@ -71,8 +71,6 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     let Some(mut parked) = take_request(waiter) else { return };
     parked.session.run_mode = RunMode::Offloaded;
     worker.refresh_now();
-    let shared_bytes = worker.hub.config.load().shared_limit_bytes() as usize;
-    parked.reply.share_limit(worker.hub.stats.workers.len() + 1, shared_bytes);
     let mut is_done = true;
     // Another script may have the script lock or a declared key, or the slot may be about to migrate.
     while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry && !waiter.client.is_killed() {
@@ -82,9 +80,6 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
         }
         thread::sleep(Duration::from_millis(MIGRATION_PAUSE_RETRY_MS));
         worker.refresh_now();
-    }
-    if let Some(_permit) = parked.reply.take_permit() {
-        worker.hub.count_long_reply(&waiter.client, parked.reply.memory_bytes());
     }
     if !worker.state.ready_keys.is_empty() {
         blocking::serve_blocked_clients(worker);

@@ -1,6 +1,6 @@
 //! Linux: numbers from `/proc` and from cgroups v1 and v2, and the system calls that only Linux has.
 
-use std::fs::{File, read_link, read_to_string};
+use std::fs::{File, read_to_string};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -53,16 +53,6 @@ impl OperatingSystem for Linux {
 
     fn cpu_seconds(&self) -> CpuSeconds {
         read_to_string("/proc/self/stat").ok().and_then(|text| cpu_of(&text)).unwrap_or_default()
-    }
-
-    fn thread_id(&self) -> u32 {
-        let path = read_link("/proc/thread-self").unwrap_or_default();
-        path.file_name().and_then(|name| name.to_str()?.parse().ok()).unwrap_or(0)
-    }
-
-    fn is_thread_working(&self, id: u32) -> bool {
-        let stat = read_to_string(format!("/proc/self/task/{id}/stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with(['R', 'D']))
     }
 
     fn open_fds(&self) -> u64 {

@@ -60,16 +60,6 @@ pub trait OperatingSystem {
     /// CPU time of all threads since the start.
     fn cpu_seconds(&self) -> CpuSeconds;
 
-    /// The ID of the calling thread, for [`Self::is_thread_working`]; 0 if the system does not tell.
-    fn thread_id(&self) -> u32 {
-        0
-    }
-
-    /// Whether a thread of this process runs, or waits only for a processor or a page. False if the system does not tell.
-    fn is_thread_working(&self, _id: u32) -> bool {
-        false
-    }
-
     /// Open file descriptors of this process.
     fn open_fds(&self) -> u64;
 

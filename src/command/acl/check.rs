@@ -7,7 +7,7 @@ use crate::core::context::WorkerState;
 use crate::core::keys;
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, Session};
-use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NO_AUTH, READONLY};
+use crate::core::spec::flags::NO_AUTH;
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
 use crate::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
 use crate::dispatch::redact::REDACTED;
@@ -231,20 +231,6 @@ pub(super) fn record_denial(
 pub(crate) fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let named = script_user(session).map(|name| hub.security.users.get(name).unwrap_or_default());
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
-}
-
-/// Whether a command with this name may store its arguments, and the session's user may store anything. Such a user can also
-/// evict keys by ordinary writes.
-pub fn may_store(session: &Session, name: &[u8]) -> bool {
-    let table = registry::table();
-    let is_storing = table.find(name).is_some_and(|command| {
-        command.spec.has(DENYOOM) || command.spec.has(MAY_REPLICATE) && !command.spec.has(READONLY)
-    });
-    let allows_storing = |selector: &Selector| {
-        selector.keys.iter().any(|(_, granted)| granted & permission::WRITE != 0)
-            && table.commands().any(|command| command.spec.has(DENYOOM) && selector.has_command(command.id))
-    };
-    is_storing && session.login.user.as_deref().is_none_or(|user| user.all_selectors().any(allows_storing))
 }
 
 /// The user whose permissions apply to the session's commands; `None` if there is no restriction.

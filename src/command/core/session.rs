@@ -255,7 +255,7 @@ pub struct Session {
     pub purge: Option<Box<RunningPurge>>,
 }
 
-/// The memory for the reply of a session's next request, and for the copies of its arguments.
+/// The memory for the reply of a session's next request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMemory {
     #[default]

@@ -92,7 +92,7 @@ pub fn run(
         Ok(()) => call(&mut cx, command, args),
         Err(error) => Err(error),
     };
-    if cx.reply.has_grown() {
+    if cx.reply.is_truncated() {
         result = cx.claim_reply_memory(start).and(result);
     }
     cx.reply.set_is_read(false);

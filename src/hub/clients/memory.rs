@@ -25,10 +25,8 @@ pub struct ClientMemory {
     shared_bytes: AtomicUsize,
     /// The part of the sum for the unsent replies of links.
     link_reply_bytes: AtomicUsize,
-    /// The part of the sum for requests in flight, without the lent values.
-    in_flight_bytes: AtomicUsize,
-    /// The requests and replies that are on their way from or to another node, also those of the turn.
-    pub(crate) relayed_bytes: AtomicUsize,
+    /// See [`Self::lasting_bytes`]; without `shared_bytes`.
+    lasting_bytes: AtomicUsize,
     /// The part of the sum for values that only replies keep alive.
     pub lent_values: LentValues,
     /// The memory of the threads' Lua interpreters and hot values as of the last tick. It is in the ledger, but not in the sum.
@@ -52,10 +50,10 @@ impl ClientMemory {
             + self.lent_values.orphaned_bytes() as u64
     }
 
-    /// The part of the sum for requests that have begun to run, and for their replies.
-    pub(crate) fn in_flight_bytes(&self) -> i64 {
-        self.in_flight_bytes.load(Ordering::Relaxed).cast_signed().max(0) as i64
-            + self.lent_values.orphaned_bytes() as i64
+    /// The part of the sum that is not in flight, such as subscriptions and watched keys. No key is evicted for it.
+    pub(crate) fn lasting_bytes(&self) -> i64 {
+        self.lasting_bytes.load(Ordering::Relaxed).cast_signed().max(0) as i64
+            + self.shared_bytes.load(Ordering::Relaxed) as i64
     }
 
     /// Replaces the part of the sum that belongs to no single client.
@@ -70,17 +68,15 @@ impl ClientMemory {
         self.awaits_victims.load(Ordering::Relaxed)
     }
 
-    /// Updates the client's share of the sum, and returns it. Clients with CLIENT NO-EVICT have none, and the memory of a turn is
-    /// counted apart.
+    /// Updates the client's share of the sum, and returns it. Clients with CLIENT NO-EVICT have none.
     pub(crate) fn count(&self, client: &Client) -> usize {
-        let own_bytes = client.memory_bytes().saturating_sub(client.turn_bytes.load(Ordering::Relaxed));
-        let bytes = if client.has(flag::NO_EVICT) { 0 } else { own_bytes };
-        replace_share(
-            &self.in_flight_bytes,
-            &client.counted_in_flight_bytes,
-            client.in_flight_bytes().min(bytes),
-        );
-        replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, client.relayed_bytes());
+        let lasting_bytes = client.lasting_bytes();
+        let bytes = if client.has(flag::NO_EVICT) { 0 } else { lasting_bytes + client.buffer_bytes() };
+        // No key is evicted for unread messages, nor for anyone who lacks the password.
+        let has_lasting_buffers = client.has(flag::PUBSUB | flag::MONITOR | flag::STRANGER);
+        let lasting_bytes = if has_lasting_buffers { bytes } else { lasting_bytes.min(bytes) };
+
+        replace_share(&self.lasting_bytes, &client.counted_lasting_bytes, lasting_bytes);
         replace_share(&self.total_bytes, &client.counted_bytes, bytes);
         if client.has(flag::LINK) {
             replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, client.reply_bytes());
@@ -106,8 +102,7 @@ impl ClientMemory {
     pub(super) fn release(&self, client: &Client) {
         replace_share(&self.link_reply_bytes, &client.counted_reply_bytes, GONE);
         replace_share(&self.total_bytes, &client.counted_bytes, GONE);
-        replace_share(&self.in_flight_bytes, &client.counted_in_flight_bytes, GONE);
-        replace_share(&self.relayed_bytes, &client.counted_relayed_bytes, GONE);
+        replace_share(&self.lasting_bytes, &client.counted_lasting_bytes, GONE);
         self.awaits_victims.store(false, Ordering::Relaxed);
     }
 }
@@ -139,34 +134,30 @@ impl Client {
 
     /// Memory of the buffers, the transaction, the forwarded requests, the subscriptions and the watched keys.
     pub fn memory_bytes(&self) -> usize {
-        let buffers = [&self.query_bytes, &self.query_free_bytes, &self.queued_bytes, &self.gateway_bytes];
+        self.buffer_bytes() + self.lasting_bytes()
+    }
+
+    /// The memory of its requests and their replies.
+    fn buffer_bytes(&self) -> usize {
+        let buffers = [
+            &self.query_bytes,
+            &self.query_free_bytes,
+            &self.queued_bytes,
+            &self.gateway_bytes,
+            &self.reserved_bytes,
+            &self.output_memory_bytes,
+        ];
+        buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    }
+
+    /// The memory of the channels and keys that it has registered for, and of its unread messages.
+    fn lasting_bytes(&self) -> usize {
         // The session has a name, and so has the table that finds the client by it.
         let names = [&self.subscribed_bytes, &self.watched_bytes, &self.blocked_bytes, &self.prefix_bytes];
         let items = self.subscriptions.iter().chain([&self.watched_keys]);
-        buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>()
-            + items.map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES).sum::<usize>()
+        items.map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES).sum::<usize>()
             + names.iter().map(|bytes| 2 * bytes.load(Ordering::Relaxed)).sum::<usize>()
-            + self.reserved_bytes.load(Ordering::Relaxed)
-            + self.reply_bytes()
-    }
-
-    /// The memory of its requests that have begun to run. Those of a link have begun at its gateway.
-    fn in_flight_bytes(&self) -> usize {
-        if self.has(flag::PUBSUB | flag::MONITOR | flag::STRANGER) {
-            return 0;
-        }
-        self.relayed_bytes()
-            + self.reserved_bytes.load(Ordering::Relaxed)
-            + self.output_memory_bytes.load(Ordering::Relaxed)
-    }
-
-    fn relayed_bytes(&self) -> usize {
-        let bytes = |account: &AtomicUsize| account.load(Ordering::Relaxed);
-        let mut sum = bytes(&self.gateway_bytes);
-        if self.has(flag::LINK) {
-            sum += bytes(&self.query_bytes) + bytes(&self.query_free_bytes) + bytes(&self.queued_bytes);
-        }
-        sum
+            + self.outbox_bytes()
     }
 
     fn reply_bytes(&self) -> usize {

@@ -85,8 +85,6 @@ pub mod flag {
     pub const SENTINEL_PORT: u32 = 1 << 20;
     /// Follows redirects for database slots, so it may select a database on the client port (`CLIENT CAPA databases`).
     pub const KNOWS_DATABASES: u32 = 1 << 21;
-    /// Its replies wait for replicas, or its requests for their execution. So it is the server that must make progress.
-    pub const AWAITS_SERVER: u32 = 1 << 22;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.
@@ -198,17 +196,14 @@ pub struct Client {
     pub blocked_bytes: AtomicUsize,
     /// Requests and replies that the gateway holds for it.
     pub gateway_bytes: AtomicUsize,
-    /// Memory that it has taken for its next reply.
+    /// Memory that it has taken for its next reply or input, and does not use yet.
     pub reserved_bytes: AtomicUsize,
-    /// The part of its memory that its [turn](crate::memory::admission) covers; 0 without one.
-    pub(crate) turn_bytes: AtomicUsize,
     /// The client's share of the sum for `maxmemory-clients`.
     counted_bytes: AtomicUsize,
     /// On a link, the part of that share for unsent replies.
     counted_reply_bytes: AtomicUsize,
-    /// Its shares of the sums for requests in flight, and for the relayed ones.
-    counted_in_flight_bytes: AtomicUsize,
-    counted_relayed_bytes: AtomicUsize,
+    /// The part of its share that is not in flight.
+    counted_lasting_bytes: AtomicUsize,
     pub net_input_bytes: Count,
     pub net_output_bytes: Count,
     /// Number of executed requests.
@@ -252,11 +247,9 @@ impl Client {
             blocked_bytes: AtomicUsize::new(0),
             gateway_bytes: AtomicUsize::new(0),
             reserved_bytes: AtomicUsize::new(0),
-            turn_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             counted_reply_bytes: AtomicUsize::new(0),
-            counted_in_flight_bytes: AtomicUsize::new(0),
-            counted_relayed_bytes: AtomicUsize::new(0),
+            counted_lasting_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),
             net_output_bytes: Count::default(),
             commands: Count::default(),

@@ -3,9 +3,8 @@
 //! A connection reports its size whenever it waits with a buffer, and the workers' periodic checks report the rest. The timer
 //! reports what clients share: cached scripts and tracked keys. Those have bounds of their own.
 //!
-//! Large requests and the replies of reads ask first, and wait in a shortage ([`admission`](super::admission)). Other memory cannot
-//! wait. Keys are evicted for requests in flight, up to their share. If the sum passes its bound all the same, clients are
-//! evicted: first those that have not authenticated, then the largest ones.
+//! Nobody waits for memory. Above the ceiling, keys are evicted for the requests and replies *in flight*, up to their share. If
+//! the sum passes its bound all the same, clients are evicted: first those that have not authenticated, then the largest ones.
 //!
 //! The eviction of a link from a gateway would fail the requests of all its clients. So the replies of all links together
 //! are limited before they are built, and links are spared until they alone exceed the limit by half.
@@ -26,9 +25,9 @@ use larder_config::buffer_limits::{ClientsLimit, ScriptsLimit};
 /// The present bounds for clients, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientBounds {
-    /// For the sum.
+    /// For the sum, unless keys are evicted.
     max: i64,
-    /// What they may still take without waiting; negative in a shortage.
+    /// What they may still take until connections stop reading ahead. It may be negative.
     pub room: i64,
     /// For one request or reply.
     pub request_max: i64,
@@ -63,8 +62,7 @@ impl Drop for ArrivingChange {
 impl Hub {
     /// The memory of clients, held requests and Lua in the ledger.
     pub fn clients_bytes(&self) -> u64 {
-        let budget = self.keyspace.ledger.budget();
-        (budget.clients + budget.turn).cast_unsigned()
+        self.keyspace.ledger.budget().clients.cast_unsigned()
     }
 
     /// The present bounds for clients.
@@ -125,40 +123,78 @@ impl Hub {
         bytes != 0
     }
 
-    /// Counts a long reply that the client's connection has yet to report, so that the next one finds room. The connection then clears
-    /// the reservation. The caller holds no lock.
+    /// Makes room for a long request or reply before it is allocated, which may evict keys, this client or others. The connection
+    /// clears [`Client::reserved_bytes`] once it has the buffer. The caller holds no lock.
+    ///
+    /// Returns false, and reserves nothing, if the client would not fit even alone.
     #[cold]
-    pub fn count_long_reply(&self, client: &Client, bytes: usize) {
+    pub fn reserve_for_client(&self, client: &Client, bytes: usize, config: &Config) -> bool {
         client.reserved_bytes.store(bytes, Relaxed);
-        self.count_client_memory(client, &self.config.load());
-        // Earlier replies, and the keys that any thread has evicted for this one, may have left their pages resident.
+        let own_bytes = self.clients.memory.count(client) as i64;
+        if own_bytes > self.make_room_for_clients(config) && !client.has(flag::LINK) {
+            client.reserved_bytes.store(0, Relaxed);
+            self.count_client_memory(client, config);
+            return false;
+        }
+
+        self.balance_clients(config);
         self.process.resident.count_incoming(&self.keyspace, bytes);
+        true
     }
 
-    /// Publishes the sum, evicts keys or clients if it exceeds its bound, and wakes those that have waited for memory.
+    /// Takes a client's input buffer out of the ledger, because it becomes a value. If it counted twice, the value could be
+    /// evicted for itself. The caller may hold shards.
+    #[cold]
+    pub fn hand_over_input(&self, client: &Client, config: &Config) {
+        if client.counted_bytes() > READ_BYTES {
+            client.query_bytes.store(0, Relaxed);
+            client.query_free_bytes.store(0, Relaxed);
+            self.clients.memory.count(client);
+            self.publish_clients(config);
+        }
+    }
+
+    /// Evicts keys or clients if the sum exceeds its bound.
     pub(super) fn balance_clients(&self, config: &Config) {
+        self.clients.memory.lent_values.find_orphans();
+        let max_bytes = self.make_room_for_clients(config);
+        if self.clients.memory.bytes().cast_signed() > max_bytes {
+            self.evict_largest(max_bytes);
+        }
+    }
+
+    /// Writes the sum to the ledger.
+    fn publish_clients(&self, config: &Config) {
         let memory = &self.clients.memory;
-        memory.lent_values.find_orphans();
-        let bounds = self.client_bounds(config);
         let bytes = memory.bytes().cast_signed();
         let threads_bytes =
             memory.threads_bytes.load(Relaxed) + self.scripting.script_lock.heap_bytes() as u64;
-        // An explicit limit is what the operator allows to clients, whatever their requests.
-        let in_flight =
-            if config.maxmemory_clients == ClientsLimit::Auto { memory.in_flight_bytes() } else { 0 };
         let arriving = memory.arriving_bytes.load(Relaxed) as i64;
-        let relayed = memory.relayed_bytes.load(Relaxed) as i64 + arriving;
-        let unowned = arriving + self.keyspace.ledger.budget().transient(relayed);
-        self.keyspace.ledger.set_clients(bytes + threads_bytes.cast_signed() + unowned, in_flight + unowned);
-        let mut max_bytes = bounds.max;
-        if in_flight + unowned > READ_BYTES as i64 && self.evict_keys_for_clients() && in_flight > 0 {
-            max_bytes = max_bytes
-                .max(Budget { in_flight, ..self.keyspace.ledger.budget() }.clients_max_by_eviction());
+        // An explicit limit is what the operator allows to clients, whatever their requests.
+        let in_flight = if config.maxmemory_clients == ClientsLimit::Auto {
+            (bytes - memory.lasting_bytes()).max(0)
+        } else {
+            0
+        };
+        self.keyspace
+            .ledger
+            .set_clients(bytes + threads_bytes.cast_signed() + arriving, in_flight + arriving);
+    }
+
+    /// Publishes the sum, and evicts keys for its part in flight. Returns the bound that then holds for the sum.
+    fn make_room_for_clients(&self, config: &Config) -> i64 {
+        self.publish_clients(config);
+        let budget = self.keyspace.ledger.budget();
+        let has_room = budget.in_flight <= READ_BYTES as i64 || self.evict_keys_for_clients();
+
+        if has_room
+            && config.maxmemory_clients == ClientsLimit::Auto
+            && self.clients.memory.lasting_bytes() <= budget.margin()
+        {
+            budget.clients_max_by_eviction()
+        } else {
+            self.client_bounds(config).max
         }
-        if bytes > max_bytes {
-            self.evict_largest(max_bytes);
-        }
-        self.process.admissions.wake(bounds.room);
     }
 
     /// Brings the ledger below the ceiling. Returns false if no key may be evicted.
@@ -184,27 +220,19 @@ impl Hub {
             clients.retain(|client| !client.is_shared_link());
             excess_bytes -= link_bytes;
         }
-        if self.evict_clients(clients, excess_bytes) {
-            memory.awaits_victims.store(true, Relaxed);
-        }
-    }
-
-    /// Evicts some of the candidates, so that `bytes` are freed. Returns whether there was a victim.
-    pub(super) fn evict_clients(&self, mut candidates: Vec<Arc<Client>>, bytes: i64) -> bool {
-        let memory = &self.clients.memory;
         // Earlier victims count until their buffers are freed, but need no successors.
-        let mut bytes =
-            bytes - self.clients.killed().iter().map(|client| memory.freed_by(client)).sum::<i64>();
-        candidates.retain(|client| bytes > 0 && memory.freed_by(client) > 0);
-        candidates
-            .sort_by_cached_key(|client| Reverse((client.has(flag::STRANGER), memory.freed_by(client))));
-        for client in &candidates {
-            if bytes > 0 {
-                bytes -= memory.freed_by(client);
-                self.evict_client(client, client.memory_bytes());
+        excess_bytes -= self.clients.killed().iter().map(|client| memory.freed_by(client)).sum::<i64>();
+
+        clients.retain(|client| excess_bytes > 0 && memory.freed_by(client) > 0);
+        clients.sort_by_cached_key(|client| Reverse((client.has(flag::STRANGER), memory.freed_by(client))));
+        for client in &clients {
+            if excess_bytes <= 0 {
+                break;
             }
+            excess_bytes -= memory.freed_by(client);
+            memory.awaits_victims.store(true, Relaxed);
+            self.evict_client(client, client.memory_bytes());
         }
-        !candidates.is_empty()
     }
 
     /// Disconnects a client with this many bytes because of `maxmemory-clients`, and logs it.

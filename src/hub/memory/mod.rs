@@ -1,13 +1,11 @@
 //! The memory of the process as a whole. The store's ledger has the accounts, and `docs/memory.md` explains the model.
 //!
 //! - [`clients`]: the bound on the memory of all clients
-//! - [`admission`]: clients wait for memory
 //! - [`grants`]: the division of a node's limit among the primaries
 //! - [`resident`]: keeps resident memory near the ledger
 //! - [`allocator`]: jemalloc's statistics, and the release of free memory
 //! - [`import_monitor`]: warns of imports that do not fit into memory
 
-pub mod admission;
 pub mod allocator;
 pub mod clients;
 pub mod grants;
@@ -35,7 +33,6 @@ impl Hub {
         let threads_bytes = self.scripting.lua_bytes() + self.keyspace.hot_values_bytes();
         self.clients.memory.threads_bytes.store(threads_bytes, Ordering::Relaxed);
         self.clients.memory.awaits_victims.store(false, Ordering::Relaxed);
-        self.evict_stalled_clients(&config);
         self.balance_clients(&config);
         if !self.persistence.has(Restriction::Loading) {
             self.tick_ledger();

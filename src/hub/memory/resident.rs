@@ -22,9 +22,6 @@ use larder_store::memory::relocation::{RelocationPass, STEP_BYTES};
 
 /// The steps of a pass that one tick runs.
 const STEPS_PER_TICK: usize = 128;
-/// A write that waits for background drops checks them at this interval, and at most this often.
-const DROP_POLL: Duration = Duration::from_millis(1);
-const DROP_POLLS_MAX: usize = 1_000;
 
 /// The resident memory of the process; see the module.
 #[derive(Debug)]
@@ -86,7 +83,7 @@ impl ResidentMemory {
     /// A buffer that grows frees as much as it keeps, within one command. A full cache has no room for both.
     fn choose_release(&self, keyspace: &Keyspace) {
         let budget = keyspace.ledger.budget();
-        let is_full = budget.data + budget.turn + budget.clients + budget.margin() > budget.limit;
+        let is_full = budget.data + budget.clients + budget.margin() > budget.limit;
         let mut is_immediate = self.is_release_immediate.lock();
         // This fails while the arena of large allocations does not exist.
         if *is_immediate != is_full && allocator::set_immediate_release(is_full).is_ok() {
@@ -119,7 +116,6 @@ impl ResidentMemory {
             return STEP_BYTES;
         }
         self.choose_release(keyspace);
-        await_drops(keyspace, bytes);
         let target_bytes = target_bytes(limit_bytes);
         let anonymous_bytes = purge_above(target_bytes.saturating_sub(bytes as u64));
         if anonymous_bytes <= target_bytes {
@@ -158,18 +154,6 @@ fn purge_above(target_bytes: u64) -> u64 {
     // After a failure the pages return a little later.
     let _ = allocator::purge();
     OS.anonymous_bytes()
-}
-
-/// Waits for background drops while a write of `bytes` would take resident memory above the ceiling. The ledger has released
-/// their memory already, so the write may have evicted a value that is still there. Their thread locks no shard.
-fn await_drops(keyspace: &Keyspace, bytes: usize) {
-    let max_bytes = keyspace.ledger.budget().ceiling().cast_unsigned().saturating_sub(bytes as u64);
-    for _ in 0..DROP_POLLS_MAX {
-        if keyspace.drops_pending() == 0 || purge_above(max_bytes) <= max_bytes {
-            return;
-        }
-        std::thread::sleep(DROP_POLL);
-    }
 }
 
 /// The waste that is worth a pass. It is half the share, because the classes that are not sparse have free cells, too.

@@ -12,7 +12,6 @@
 //! must be written by [`Reply::error`], [`Reply::error_line`] or [`Reply::relay`], and never by [`Reply::raw`].
 
 use crate::error::Error;
-use crate::long_reply::LongReplyPermit;
 use crate::output::{Output, OutputMark};
 use crate::reply_framing::find_errors;
 use bytes::Bytes;
@@ -127,17 +126,6 @@ impl Reply {
         self.truncate_to(mark);
         self.out.is_truncated = false;
         bytes - self.memory_bytes()
-    }
-
-    /// Whether the output has taken memory, or has tried to, since [`Self::accept_growth`].
-    #[inline]
-    pub fn has_grown(&self) -> bool {
-        self.out.has_grown
-    }
-
-    /// See [`Self::has_grown`].
-    pub fn accept_growth(&mut self) {
-        self.out.has_grown = false;
     }
 
     /// Frees the capacity beyond the present output.
@@ -401,27 +389,6 @@ impl Reply {
         let mut has_errors = false;
         find_errors(&encoded, |_| has_errors = true);
         if has_errors { self.relay(&encoded) } else { self.out.append_shared(encoded.into()) }
-    }
-
-    /// Lets long replies wait for the [`LongReplyPermit`], because this many threads have the same limit. Without it, they may
-    /// together build `shared_bytes`.
-    #[inline]
-    pub fn share_limit(&mut self, threads: usize, shared_bytes: usize) {
-        self.out.unguarded_bytes = shared_bytes;
-        self.out.threads = if self.out.limit_bytes == 0 { 0 } else { threads };
-    }
-
-    /// Whether a reply has taken that permit.
-    #[inline]
-    pub fn has_permit(&self) -> bool {
-        self.out.permit.is_some()
-    }
-
-    /// Ends [`Self::share_limit`]. The caller drops the permit once it has counted the memory.
-    #[inline]
-    pub fn take_permit(&mut self) -> Option<LongReplyPermit> {
-        self.out.threads = 0;
-        self.out.permit.take()
     }
 
     /// See [`Output::has_errors`].

@@ -3,10 +3,8 @@
 //! While more than `client-output-high-watermark` bytes of replies are unsent, the connection executes nothing
 //! and reads at most [`Config::backlog_bytes`]. Then the client's writes block. A client that writes its whole
 //! pipeline before it reads would now wait forever, and so would the server. After [`DEADLOCK_MS`] without
-//! progress the bounds are therefore relaxed until the client has read all replies:
-//! - Requests run while at most [`DEADLOCK_OUTPUT_BYTES`] of replies are unsent. A lower
-//!   `client-output-buffer-limit` closes the connection, as in Redis.
-//! - Input is read up to `client-query-buffer-limit`.
+//! progress the connection therefore reads on, within the bound for one request and `client-query-buffer-limit`. The requests
+//! still wait, because their replies may be far larger than they are.
 //!
 //! A client that has not authenticated gets none of this. While more than [`UNAUTHENTICATED_OUTPUT_BYTES`] of its
 //! replies are unsent, nothing is read from it.
@@ -21,14 +19,16 @@ use tracing::info;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::scratch::Scratch;
-use larder_base::limits::{DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, READ_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
+use larder_base::limits::{DEADLOCK_MS, READ_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_config::Config;
 use larder_hub::clients::flag;
-use larder_hub::memory::admission::REQUEST_COPIES_MAX;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
+
+/// One connection reads ahead into at most the room of all clients divided by this.
+const READ_AHEAD_DIVISOR: usize = 3;
 
 /// State of a connection whose client does not read.
 #[derive(Default)]
@@ -38,7 +38,7 @@ pub(super) enum Backpressure {
     Normal,
     /// Neither side has made progress since the timer was started.
     Blocked(Pin<Box<Sleep>>),
-    /// The bounds are relaxed, because the connection was deadlocked.
+    /// Input is read beyond the backlog, because the connection was deadlocked.
     Relaxed,
 }
 
@@ -51,11 +51,11 @@ impl Backpressure {
     }
 }
 
-/// The most input that a connection reads behind a request that waits. That input cannot run yet, so it gets no turn in a shortage.
+/// The most input that a connection reads behind a request that waits. That input cannot run yet, so it should cost no keys.
 fn read_ahead_bytes(worker: &WorkerLocal) -> usize {
     let config = worker.state.config();
     let room_bytes = worker.hub.client_bounds(config).room.max(0) as usize;
-    (room_bytes / (1 + REQUEST_COPIES_MAX)).max(READ_BYTES / 2).min(config.backlog_bytes())
+    (room_bytes / READ_AHEAD_DIVISOR).max(READ_BYTES / 2).min(config.backlog_bytes())
 }
 
 /// Limits the next reply on a link from a gateway, whatever the replies to other clients before it. Returns its start.
@@ -83,11 +83,10 @@ impl Connection {
     /// Unsent bytes above which no further request is executed; 0 for no limit.
     #[inline]
     pub(super) fn high_watermark(&self, config: &Config) -> u64 {
-        let configured = config.client_output_high_watermark;
-        match self.backpressure {
-            _ if self.is_unauthenticated() => UNAUTHENTICATED_OUTPUT_BYTES,
-            Backpressure::Relaxed if configured != 0 => configured.max(DEADLOCK_OUTPUT_BYTES),
-            _ => configured,
+        if self.is_unauthenticated() {
+            UNAUTHENTICATED_OUTPUT_BYTES
+        } else {
+            config.client_output_high_watermark
         }
     }
 
@@ -110,7 +109,6 @@ impl Connection {
         }
         let taken_bytes = reply.pending_bytes() + self.guard.client.reserved_bytes.load(Ordering::Relaxed);
         reply.set_limit(taken_bytes + limit_bytes);
-        reply.share_limit(self.guard.context.hub.stats.workers.len(), config.shared_limit_bytes() as usize);
         if self.movable.session.link().is_none() {
             reply.set_read_limit(taken_bytes + config.shared_limit_bytes() as usize);
         }
@@ -144,15 +142,11 @@ impl Connection {
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
         self.publish_input_size();
         self.use_certificate(worker);
-        let has_ticket = self.update_ticket(worker.state.config());
         let client = &self.guard.client;
         let is_in_handshake = self.stream.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
-        let awaits_server =
-            self.movable.held.is_some() || self.movable.unsent.is_none() && self.has_request();
-        client.set(flag::AWAITS_SERVER, awaits_server);
         let has_share = worker.hub.count_client_memory(client, worker.state.config());
-        self.must_report = has_share || has_ticket || is_in_handshake || awaits_server;
+        self.must_report = has_share || is_in_handshake;
     }
 
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.

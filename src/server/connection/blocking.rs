@@ -10,7 +10,6 @@
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::Duration;
 
@@ -225,8 +224,6 @@ impl Connection {
     }
 
     fn clear_blocked(&mut self, scratch: &mut Scratch) {
-        // The script thread may have counted the reply.
-        self.must_report |= self.guard.client.reserved_bytes.swap(0, Ordering::Relaxed) != 0;
         self.movable.blocked = None;
         scratch.worker.hub.clients.set_blocked(&self.guard.client, false);
     }

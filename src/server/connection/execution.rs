@@ -11,7 +11,6 @@ use tracing::info;
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::hold;
-use crate::connection::read_buffer::NO_ROOM;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
 use larder_base::limits::{MIGRATION_PAUSE_RETRY_MS, READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
@@ -40,20 +39,18 @@ impl Connection {
         if budget.requests == 0 {
             return NextStep::Yield;
         }
-        // A client that has given up may have written the key again since.
-        if self.movable.has_waited && self.stream.has_ended() {
-            return NextStep::Close;
-        }
-        if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory
-            && !self.take_reply_memory(&mut scratch.worker, bytes)
-        {
-            return self.on_no_input();
+        if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory {
+            let has_room = self.reserve_memory(&scratch.worker, bytes);
+            self.movable.session.reply_memory =
+                if has_room { ReplyMemory::Unasked } else { ReplyMemory::Refused };
+            if self.guard.client.is_killed() {
+                return NextStep::Close;
+            }
         }
         let input = mem::take(&mut self.movable.input);
         let Scratch { worker, scanned, output, .. } = scratch;
         let executor = Executor { worker, scanned, output };
         let start = self.movable.consumed;
-        let waiting_bytes = input.len() - start;
         // A value can keep the buffer only if the buffer was filled for its request alone.
         let (input, consumed) = if start == 0 && input.len() > CELL_BYTES_MAX {
             let input = LongInput::new(input);
@@ -65,8 +62,7 @@ impl Connection {
             let used = self.execute(&input[start..], None, executor, budget);
             (input, start + used)
         };
-        self.movable.has_waited &= input.len() - consumed == waiting_bytes;
-        let had_reservation = self.guard.client.reserved_bytes.swap(0, Ordering::Relaxed) != 0;
+        self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
         if self.movable.session.reply_memory == ReplyMemory::Refused {
             self.movable.session.reply_memory = ReplyMemory::Unasked;
         }
@@ -79,10 +75,6 @@ impl Connection {
             drop(input);
         }
         self.finish_batch(cx, scratch);
-        // EXEC would otherwise make room for the input and its reservation, too.
-        if had_reservation && self.movable.session.transaction.is_some() {
-            self.report(&mut scratch.worker);
-        }
         NextStep::Continue
     }
 
@@ -153,7 +145,7 @@ impl Connection {
             rest = &rest[length..];
             budget.requests -= 1;
             // A long request or reply ends the batch, so that its memory is freed or counted before the next request.
-            if reply.pending_bytes() as u64 > reply_bytes_max || length > READ_BYTES || reply.has_permit() {
+            if reply.pending_bytes() as u64 > reply_bytes_max || length > READ_BYTES {
                 break;
             }
         }
@@ -213,13 +205,6 @@ impl Connection {
         self.movable.protocol = reply.proto();
         reply.set_limit(0);
         reply.set_read_limit(0);
-        if let Some(_permit) = reply.take_permit() {
-            let client = &self.guard.client;
-            let known_bytes = client.output_memory_bytes.load(Ordering::Relaxed);
-            worker.hub.count_long_reply(client, reply.memory_bytes().saturating_sub(known_bytes));
-            client.reserved_bytes.store(0, Ordering::Relaxed);
-            self.must_report = true;
-        }
         if reply.is_truncated() {
             return self.evict_for_reply(worker, reply);
         }
@@ -277,18 +262,6 @@ impl Connection {
             .is_some_and(|pipeline| pipeline.must_wait(&mut self.movable.session, later_bytes))
         {
             return false;
-        }
-        if input.len() + self.guard.client.queued_bytes.load(Ordering::Relaxed) > READ_BYTES {
-            match self.movable.session.claim_copies(&worker.hub, worker.state.config(), args) {
-                ReplyMemory::Unasked => {}
-                ReplyMemory::Awaited(_) => return false,
-                ReplyMemory::Refused => {
-                    worker.hub.count_client_eviction(&self.guard.client, self.guard.client.memory_bytes());
-                    reply.error(&NO_ROOM);
-                    self.movable.state = ConnectionState::Closing;
-                    return true;
-                }
-            }
         }
         let link_mark =
             self.movable.session.link().is_some().then(|| backpressure::begin_link_reply(worker, reply));

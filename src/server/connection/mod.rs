@@ -10,7 +10,7 @@
 //! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, `YIELD_AFTER_NS`, [`YIELD_AFTER_READS`] reads or
 //!   [`YIELD_AFTER_WRITES`] writes. So a long pipeline does not delay the worker's other clients.
 //! - While more than `client-output-high-watermark` bytes of replies are unsent, no request is executed, and at
-//!   most `Config::backlog_bytes` of input are read. `backpressure` relaxes both bounds for a client that sends on
+//!   most `Config::backlog_bytes` of input are read. `backpressure` lifts the latter bound for a client that sends on
 //!   without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
 //! - Large requests and replies first take their memory from the ledger (`read_buffer`).
@@ -53,9 +53,7 @@ use tracing::debug;
 
 use crate::net::listener::ListenerKind;
 use crate::net::stream::ClientStream;
-use larder_base::limits::{
-    READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
-};
+use larder_base::limits::{WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
@@ -82,12 +80,14 @@ pub(crate) struct Connection {
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
     batched: Option<BatchedInput>,
     backpressure: Backpressure,
-    /// The client may have a share of `maxmemory-clients` or a ticket, or be in its TLS handshake.
+    /// The client may have a share of `maxmemory-clients`, or be in its TLS handshake.
     must_report: bool,
     /// The TLS handshake has yet to show whether the client's certificate names a user.
     awaits_certificate: bool,
     /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
     pause: Option<Pin<Box<Sleep>>>,
+    /// Runs while the client is silent in [`ConnectionState::Discarding`].
+    silence: Option<Pin<Box<Sleep>>>,
     waker: Option<Waker>,
     /// Requests that the gateway has forwarded. On other ports it exists only during a PURGE.
     pipeline: Option<Box<Pipeline>>,
@@ -98,7 +98,7 @@ pub(crate) struct Connection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionState {
     Open,
-    /// Drops the rest of a value for which there is no memory, so that its client gets to read the error. Then it is `Closing`.
+    /// Drops the rest of the input for which there is no memory, so that its client gets to read the error. Then it is `Closing`.
     Discarding,
     /// Executes nothing more, and closes when all replies are written.
     Closing,
@@ -160,6 +160,7 @@ impl Connection {
             backpressure: Backpressure::Normal,
             must_report: true,
             pause: None,
+            silence: None,
             waker: None,
             pipeline: None,
             guard,
@@ -276,7 +277,7 @@ impl Connection {
             return NextStep::Continue;
         }
         if self.keeps_requests()
-            && let Err(next) = self.take_input_memory(cx, scratch, READ_BYTES)
+            && let Err(next) = self.check_kept_requests(cx, scratch)
         {
             return next;
         }
@@ -321,8 +322,8 @@ impl Connection {
         if signals & signal::KILL != 0 {
             self.movable.state = ConnectionState::Aborted;
         }
-        // A client that waits for another node or for memory is not idle.
-        if signals & signal::IDLE != 0 && !self.awaits_remote_replies() && self.movable.ticket.is_none() {
+        // A client that waits for another node is not idle.
+        if signals & signal::IDLE != 0 && !self.awaits_remote_replies() {
             debug!("closing {}: it was idle for longer than `timeout`", self.guard.client.peer);
             self.movable.state = ConnectionState::Aborted;
         }

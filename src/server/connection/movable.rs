@@ -5,7 +5,6 @@ use crate::connection::blocked_request::BlockedRequest;
 use crate::connection::held::HeldReplies;
 use larder_command::core::session::Session;
 use larder_hub::cluster::fencing::Fence;
-use larder_hub::memory::admission::Ticket;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::request::Scanner;
 
@@ -20,10 +19,6 @@ pub(super) struct MovableState {
     pub consumed: usize,
     /// If not 0, the input is an incomplete request that lacks at least this many bytes.
     pub missing_bytes: usize,
-    /// Set while the client waits for memory, or has the turn.
-    pub ticket: Option<Ticket>,
-    /// The next request has waited for memory.
-    pub has_waited: bool,
     /// Replies that the socket has not accepted yet.
     pub unsent: Option<Box<Reply>>,
     /// Unsent replies that wait for replicas.
@@ -49,8 +44,6 @@ impl MovableState {
             input: Vec::new(),
             consumed: 0,
             missing_bytes: 0,
-            ticket: None,
-            has_waited: false,
             unsent: None,
             held: None,
             protocol: Proto::Resp2,

@@ -1,25 +1,24 @@
 //! Input of a connection: reads from the socket, batches short requests, and buffers incomplete ones.
 //!
-//! The buffer of a large request grows in steps, each of which [waits for its memory](larder_hub::memory::admission). The last one
+//! The buffer of a large request grows in steps, each of which first [takes its memory](larder_hub::memory::clients). The last one
 //! has the final size, so the value can keep the buffer.
 //!
 //! Bounds: those of the connection. An announced length alone reserves no memory.
 
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::sleep;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::connection::movable::MovableState;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
-use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
-use larder_command::acl;
+use larder_base::limits::{DISCARD_SILENCE_MS, READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::session::ReplyMemory;
 use larder_command::dispatch::prefetch::Access;
-use larder_config::Config;
 use larder_hub::clients::flag;
 use larder_hub::events::action::Cause;
-use larder_hub::memory::admission::{Grant, Purpose, Ticket};
 use larder_resp::error::{Error, ProtocolError};
 use larder_store::index::prefetch::PrefetchTarget;
 
@@ -29,8 +28,7 @@ const OPTIONS_BYTES: usize = 128;
 /// and the growth copies a seventh of the value at most.
 const GROWTH_FACTOR: usize = 8;
 
-pub(super) const NO_ROOM: Error =
-    Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
+const NO_ROOM: Error = Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
 
 impl Connection {
     /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The connection has no
@@ -46,12 +44,6 @@ impl Connection {
         }
         budget.reads -= 1;
         let Scratch { worker, input, batch, scanned, output } = scratch;
-        // The start of a long request stays in memory while it waits, and any number of clients may send one.
-        let input = if worker.hub.process.admissions.is_shortage() {
-            &mut input[..READ_MIN_BYTES]
-        } else {
-            &mut input[..]
-        };
         let length = match self.stream.poll_read(cx, input) {
             Poll::Pending => return self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => length,
@@ -130,14 +122,8 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
-        let step = self.input_growth_bytes();
-        let has_turn = self.movable.ticket.as_ref().is_some_and(Ticket::has_turn);
-        if step != 0 || has_turn {
-            if let Err(next) = self.take_input_memory(cx, scratch, step) {
-                return next;
-            }
-            self.movable.input.reserve_exact(step);
-            self.publish_input_size();
+        if let Err(next) = self.grow_input(cx, scratch) {
+            return next;
         }
         match self.stream.poll_read_append(cx, &mut self.movable.input) {
             Poll::Pending => self.on_no_input(),
@@ -145,11 +131,6 @@ impl Connection {
                 self.count_read(&scratch.worker, length);
                 self.movable.missing_bytes = self.movable.missing_bytes.saturating_sub(length);
                 self.publish_input_size();
-                // Keys are evicted as this buffer fills, and their pages must be released at the same pace.
-                if has_turn {
-                    let WorkerLocal { hub, state, .. } = &mut scratch.worker;
-                    hub.process.resident.count_write(&hub.keyspace, &mut state.turnover, length);
-                }
                 self.check_query_limit(cx, scratch)
             }
             Poll::Ready(end) => self.on_read_end(end),
@@ -221,10 +202,7 @@ impl Connection {
             return self.growth_min_bytes(length).max(length / 2);
         }
         let mut capacity = length + missing_bytes + OPTIONS_BYTES;
-        // A small buffer need not ask for its memory, which a long request must do in a shortage.
-        let is_shortage = self.guard.context.hub.process.admissions.is_shortage();
-        let step_min_bytes = if is_shortage { READ_BYTES } else { READ_GROWTH_BYTES };
-        while capacity / GROWTH_FACTOR >= length + step_min_bytes {
+        while capacity / GROWTH_FACTOR >= length + READ_GROWTH_BYTES {
             capacity /= GROWTH_FACTOR;
         }
         capacity - length
@@ -244,102 +222,87 @@ impl Connection {
             > READ_BYTES
     }
 
-    /// Takes `bytes` for further input.
+    /// Checks that a client which [keeps requests](Self::keeps_requests) may send more.
     ///
     /// # Errors
-    /// The next step, if the connection must wait or its request can never fit.
+    /// The next step, if it may not.
     #[cold]
-    pub(super) fn take_input_memory(
+    pub(super) fn check_kept_requests(
         &mut self,
         cx: &mut Context<'_>,
         scratch: &mut Scratch,
-        bytes: usize,
     ) -> Result<(), NextStep> {
-        self.publish_input_size();
         let worker = &mut scratch.worker;
-        let client = &self.guard.client;
-        let needed_bytes = client.memory_bytes() - client.query_free_bytes.load(Ordering::Relaxed)
-            + self.movable.missing_bytes;
-        let can_fit = self.can_fit(worker, needed_bytes) || client.has(flag::NO_EVICT | flag::LINK);
-        match if can_fit { self.take_memory(worker, bytes, Purpose::Input) } else { Grant::Refused } {
-            Grant::Granted => Ok(()),
-            Grant::Later => Err(self.on_no_input()),
-            // The gateway's earlier requests will free their memory, and wake the connection.
-            Grant::Refused if self.awaits_remote_replies() && self.keeps_requests() => Err(NextStep::Wait),
-            Grant::Refused => {
-                worker.hub.count_client_eviction(&self.guard.client, needed_bytes);
-                Err(self.refuse_input(cx, scratch, &NO_ROOM, ConnectionState::Discarding))
-            }
+        self.report(worker);
+        // Otherwise the pipelines of many clients would fill the memory during a failover. The next reply wakes the connection.
+        if self.awaits_remote_replies() && worker.hub.client_bounds(worker.state.config()).room <= 0 {
+            return Err(NextStep::Wait);
         }
+        if self.input_room_bytes(worker) == 0 {
+            return Err(self.on_no_room(cx, scratch));
+        }
+        Ok(())
     }
 
-    /// Whether the incomplete request may ever have the client's memory grow to `needed_bytes`.
-    fn can_fit(&self, worker: &WorkerLocal, needed_bytes: usize) -> bool {
-        let MovableState { scanner, session, input, consumed, .. } = &self.movable;
-        let bounds = worker.hub.client_bounds(worker.state.config());
-        let mut max_bytes = bounds.request_max;
-        let argument_bytes = scanner.incomplete_bulk_bytes();
-        if argument_bytes > READ_BYTES {
-            let budget = worker.hub.keyspace.ledger.budget();
-            let name = scanner.args(&input[*consumed..]).get(0).unwrap_or_default();
-            // Otherwise a user who may only read could evict all keys with one request.
-            if argument_bytes as i64 > budget.unstored_argument_max() && !acl::check::may_store(session, name)
+    /// Makes room in the connection's buffer for the next read.
+    ///
+    /// # Errors
+    /// The next step, if the input does not fit.
+    fn grow_input(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) -> Result<(), NextStep> {
+        let mut step = self.input_growth_bytes();
+        if step == 0 {
+            return Ok(());
+        }
+
+        // The announced length of a value is checked, so one that can never fit is refused before it has cost a key.
+        let missing_bytes = self.movable.missing_bytes;
+        if self.movable.input.len() + step.max(missing_bytes) > READ_BYTES {
+            let room_bytes = self.input_room_bytes(&scratch.worker);
+            let spare_bytes = self.movable.input.capacity() - self.movable.input.len();
+            step = step.min(room_bytes);
+            if room_bytes <= missing_bytes
+                || !self.reserve_memory(&scratch.worker, step.saturating_sub(spare_bytes))
             {
-                return false;
-            }
-            // A value keeps its buffer, so it may be as large as the cache.
-            if session.transaction.is_none() {
-                max_bytes = max_bytes.max(budget.limit);
+                return Err(self.on_no_room(cx, scratch));
             }
         }
-        needed_bytes <= max_bytes as usize
+
+        self.movable.input.reserve_exact(step);
+        self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
+        self.publish_input_size();
+        Ok(())
     }
 
-    /// Takes the `bytes` for which the reply of the next request waits. Returns false if it must wait on.
-    #[cold]
-    pub(super) fn take_reply_memory(&mut self, worker: &mut WorkerLocal, bytes: usize) -> bool {
-        let config = worker.state.config();
-        let all_bytes = self.guard.client.output_memory_bytes.load(Ordering::Relaxed) + bytes;
-        // Only a client that sends on without reading has so many earlier replies.
-        let max_bytes = worker.hub.client_bounds(config).request_max as usize + config.backlog_bytes();
-        if all_bytes > max_bytes && !self.guard.client.has(flag::NO_EVICT | flag::LINK) {
-            worker.hub.evict_client(&self.guard.client, all_bytes);
-            return false;
+    /// The further input with which the client stays within the bound for one request.
+    fn input_room_bytes(&self, worker: &WorkerLocal) -> usize {
+        self.publish_input_size();
+        let client = &self.guard.client;
+        if client.has(flag::NO_EVICT | flag::LINK) {
+            return usize::MAX;
         }
-        self.movable.session.reply_memory = match self.take_memory(worker, bytes, Purpose::Reply) {
-            Grant::Later => return false,
-            Grant::Refused => ReplyMemory::Refused,
-            Grant::Granted => {
-                self.guard.client.reserved_bytes.store(bytes, Ordering::Relaxed);
-                worker.hub.count_client_memory(&self.guard.client, worker.state.config());
-                ReplyMemory::Unasked
-            }
-        };
-        true
+        let used_bytes = client.memory_bytes() - client.query_free_bytes.load(Ordering::Relaxed);
+        (worker.hub.client_bounds(worker.state.config()).request_max as usize).saturating_sub(used_bytes)
     }
 
-    fn take_memory(&mut self, worker: &mut WorkerLocal, bytes: usize, purpose: Purpose) -> Grant {
+    /// See [`larder_hub::Hub::reserve_for_client`].
+    pub(super) fn reserve_memory(&mut self, worker: &WorkerLocal, bytes: usize) -> bool {
         self.must_report = true;
-        let grant = worker.hub.take_memory(&self.guard.client, &mut self.movable.ticket, bytes, purpose);
-        self.movable.has_waited |= grant == Grant::Later && purpose == Purpose::Input;
-        if grant == Grant::Granted {
-            worker.hub.process.resident.count_write(&worker.hub.keyspace, &mut worker.state.turnover, bytes);
-        }
-        grant
+        worker.hub.reserve_for_client(&self.guard.client, bytes, worker.state.config())
     }
 
-    /// Gives up the ticket when it is no longer needed. Memory that may stay for any time gets no turn. Returns whether there is one.
-    pub(super) fn update_ticket(&mut self, config: &Config) -> bool {
-        let is_blocked = self.movable.blocked.as_ref().is_some_and(|blocked| !blocked.is_offloaded)
-            || self.pipeline.as_ref().is_some_and(|pipeline| pipeline.is_blocked());
-        let is_idle = self.movable.input.is_empty()
-            && self.movable.unsent.is_none()
-            && self.movable.blocked.is_none()
-            && !self.keeps_requests();
-        self.movable
-            .ticket
-            .take_if(|ticket| !ticket.is_needed(config) || (is_blocked || is_idle) && ticket.has_turn());
-        self.movable.ticket.is_some()
+    /// Handles input that does not fit.
+    #[cold]
+    fn on_no_room(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) -> NextStep {
+        let client = &self.guard.client;
+        if client.is_killed() {
+            return NextStep::Close;
+        }
+        // The gateway's earlier requests will free their memory and wake the connection, and their replies come before the error.
+        if self.pipeline.as_ref().is_some_and(|pipeline| pipeline.has_pending() && !pipeline.is_blocked()) {
+            return NextStep::Wait;
+        }
+        scratch.worker.hub.count_client_eviction(client, client.memory_bytes() + self.movable.missing_bytes);
+        self.refuse_input(cx, scratch, &NO_ROOM, ConnectionState::Discarding)
     }
 
     /// See [`ConnectionState::Discarding`].
@@ -351,17 +314,24 @@ impl Connection {
         budget: &mut TurnBudget,
     ) -> NextStep {
         self.guard.client.set(flag::CLOSING, true);
-        if self.movable.missing_bytes == 0 {
-            self.movable.state = ConnectionState::Closing;
-            return NextStep::Continue;
-        }
         if budget.reads == 0 {
             return NextStep::Yield;
         }
         budget.reads -= 1;
         match self.stream.poll_read(cx, &mut scratch.input) {
-            Poll::Pending => self.on_no_input(),
+            Poll::Pending => {
+                // More arguments or requests may follow the refused value, and most clients read only after their last write.
+                let silence = self
+                    .silence
+                    .get_or_insert_with(|| Box::pin(sleep(Duration::from_millis(DISCARD_SILENCE_MS))));
+                if self.movable.missing_bytes != 0 || silence.as_mut().poll(cx).is_pending() {
+                    return self.on_no_input();
+                }
+                self.movable.state = ConnectionState::Closing;
+                NextStep::Continue
+            }
             Poll::Ready(Ok(length)) if length > 0 => {
+                self.silence = None;
                 self.count_read(&scratch.worker, length);
                 self.movable.missing_bytes = self.movable.missing_bytes.saturating_sub(length);
                 NextStep::Continue

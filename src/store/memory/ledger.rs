@@ -28,7 +28,6 @@ pub struct Ledger {
     stray: AtomicI64,
     clients: AtomicI64,
     in_flight: AtomicI64,
-    turn: AtomicI64,
     /// Free cells that count as available under any limit, because they are not worth defragmenting.
     free_cells_min: i64,
     /// The largest debt that another node has reported since the last tick.
@@ -55,7 +54,6 @@ impl Ledger {
                 + (self.totals.reusable.load(Relaxed) - self.free_cells_max()).max(0),
             clients: self.clients.load(Relaxed),
             in_flight: self.in_flight.load(Relaxed),
-            turn: self.turn.load(Relaxed),
         }
     }
 
@@ -90,10 +88,10 @@ impl Ledger {
         self.totals.reusable.load(Relaxed) > self.free_cells_max()
     }
 
-    /// Whether a small write may have to evict first. Otherwise this costs three atomic loads.
+    /// Whether a small write may have to evict first. Otherwise this costs two atomic loads.
     #[inline]
     pub fn is_full(&self) -> bool {
-        let level = self.level.load(Relaxed) - self.turn.load(Relaxed);
+        let level = self.level.load(Relaxed);
         self.totals.used.load(Relaxed) > level && self.data_bytes() > level
     }
 
@@ -110,11 +108,6 @@ impl Ledger {
                 account.store(bytes, Relaxed);
             }
         }
-    }
-
-    /// Sets [`Budget::turn`].
-    pub fn set_turn(&self, bytes: i64) {
-        self.turn.store(bytes, Relaxed);
     }
 
     /// Sets [`Budget::copies`].

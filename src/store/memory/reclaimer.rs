@@ -72,14 +72,13 @@ impl<'a> Reclaimer<'a> {
         let _ = self.down_to(budget.goal_after_write(added), added.min(budget.limit) as usize, lock);
     }
 
-    /// Brings the ledger below the ceiling after the turn or a request in flight has grown. Returns the bytes of the victims.
+    /// Brings the ledger below the ceiling after the requests and replies in flight have grown. Returns the bytes of the victims.
     ///
     /// # Errors
     /// No entry may be evicted.
     pub fn for_clients(self) -> Result<i64, OutOfMemory> {
         let budget = self.keyspace.ledger.budget();
-        let wanted =
-            (budget.data - budget.data_max()).min(budget.turn + budget.in_flight).clamp(0, budget.limit);
+        let wanted = (budget.data - budget.data_max()).min(budget.in_flight).clamp(0, budget.limit);
         self.down_to(budget.data_max(), wanted as usize, |victim| self.try_lock(victim))
     }
 

@@ -166,7 +166,7 @@ fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
         return None;
     }
     let shared = input.share(value)?;
-    cx.hub.hand_over_input(&cx.session.client, input.capacity());
+    cx.hub.hand_over_input(&cx.session.client, cx.worker.config());
     Some(Value::Str(shared))
 }
 
