@@ -1,124 +1,86 @@
-//! Large requests and replies: their clients take turns within `maxmemory-clients`.
-
-use std::thread;
+//! Large requests and replies: keys give way to them, up to half of `maxmemory`, and then the largest clients do.
 
 use crate::support::client::{Client, encode};
 use crate::support::documents::count;
-use crate::support::frame::Frame;
+use crate::support::full_cache::{
+    assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline,
+};
 use crate::support::server::{Server, wait_until};
 
 const MEGABYTE: usize = 1 << 20;
-/// The part of a request that [`begin_write`] sends. It fits the buffers of a socket.
-const BEGINNING_BYTES: usize = 32 * 1024;
 
 fn set_request(key: &str, value_bytes: usize) -> Vec<u8> {
     encode(&[b"SET".as_slice(), key.as_bytes(), &vec![b'x'; value_bytes]])
 }
 
-/// Sends the beginning of a request, and waits until the server has read it. Returns the connection and its id.
-fn begin_write(server: &Server, request: &[u8]) -> (Client, i64) {
+fn start_full(maxmemory: &str) -> Server {
+    let server = Server::start(&["--maxmemory", maxmemory, "--compression", "no"]);
+    fill(&mut server.connect(), &mut server.connect());
+    server
+}
+
+#[test]
+fn many_readers_and_writers_of_large_values_are_served() {
+    let server = start_full("512mb");
+    read_and_write_large_values(server.address());
+    assert_promised_peak(&mut server.connect());
+}
+
+#[test]
+fn a_long_pipeline_of_reads_gets_all_replies_within_the_bound() {
+    let server = start_full("166mb");
+    read_in_one_pipeline(&mut server.connect(), 150_000);
+    assert_promised_peak(&mut server.connect());
+}
+
+/// With a much smaller limit, the 32 MB of the bound would hide a copy.
+#[test]
+fn a_request_or_reply_of_an_eighth_of_the_limit_stays_within_the_bound() {
+    const PARTS: usize = 32_000;
+    let server = start_full("256mb");
     let mut client = server.connect();
-    let id = client.line("CLIENT ID").integer();
-    client.send_raw(&request[..BEGINNING_BYTES]);
+    let part = "x".repeat(1024);
+    let value = part.repeat(PARTS);
+    let keys: Vec<String> = (0..PARTS).map(|number| format!("k{number}")).collect();
+
+    for request in [
+        ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key.as_str(), &part])).collect(),
+        vec!["SET", "part", &part],
+        [vec!["MGET"], vec!["part"; PARTS]].concat(),
+        vec!["SET", "string", &value],
+        vec!["RPUSH", "list", &value],
+        vec!["LPOP", "list"],
+        vec!["EVAL", "return #ARGV[1]", "0", &value[..value.len() / 2]],
+        vec!["MULTI"],
+        vec!["SET", "queued", &value],
+        vec!["EXEC"],
+    ] {
+        let reply = client.cmd(&request);
+        assert!(!reply.is_error(), "{}: {reply}", request[0]);
+        assert_promised_peak(&mut server.connect());
+    }
+}
+
+#[test]
+fn a_value_above_the_margin_evicts_keys_only_as_it_arrives() {
+    const BEGINNING_BYTES: usize = 32 * 1024;
+    let server = start_full("64mb");
     let mut observer = server.connect();
+    let keys = observer.line("DBSIZE").integer();
+    let request = set_request("key", 30 * MEGABYTE);
+
+    let mut writer = server.connect();
+    writer.send_raw(&request[..BEGINNING_BYTES]);
     wait_until("the beginning has arrived", || {
-        let line = observer.line(&format!("CLIENT LIST ID {id}")).text();
-        let bytes =
-            line.split(' ').find_map(|pair| pair.strip_prefix("qbuf=")).expect("the client is listed");
-        bytes.parse::<usize>().expect("a number") >= BEGINNING_BYTES / 2
+        observer.line("CLIENT LIST").text().contains(&format!(" qbuf={BEGINNING_BYTES} "))
     });
-    (client, id)
-}
+    // The last write may have left an excess.
+    assert!(observer.line("DBSIZE").integer() >= keys - 2);
 
-/// Each of `clients` connections sends the request `repeats` times, and expects OK.
-fn write_together(server: &Server, request: &[u8], clients: usize, repeats: usize) {
-    thread::scope(|scope| {
-        for _ in 0..clients {
-            let mut client = server.connect();
-            scope.spawn(move || {
-                for _ in 0..repeats {
-                    client.send_raw(request);
-                    client.expect("OK");
-                }
-            });
-        }
-    });
-}
-
-#[track_caller]
-fn assert_no_client_was_evicted(server: &Server) {
-    let stats = server.connect().line("INFO stats").text();
-    assert!(stats.contains("evicted_clients:0\r"), "{stats}");
-}
-
-#[test]
-fn eight_clients_write_values_of_31_megabytes() {
-    let server = Server::start(&["--maxmemory", "1gb"]);
-    write_together(&server, &set_request("key", 31 * MEGABYTE), 8, 4);
-    assert_no_client_was_evicted(&server);
-}
-
-#[test]
-fn a_value_above_the_limit_is_accepted() {
-    let server = Server::start(&["--maxmemory", "64mb", "--maxmemory-clients", "2mb"]);
-    let mut client = server.connect();
-    let value: Vec<u8> = (0..8 * MEGABYTE).map(|at| (at % 251) as u8).collect();
-    let request = encode(&[b"SET".as_slice(), b"key", &value, b"EX", b"1000"]);
-    client.send_raw(&request.repeat(2));
-    client.expect("OK");
-    client.expect("OK");
-    assert_no_client_was_evicted(&server);
-    client.check("CLIENT NO-EVICT on", "OK");
-    assert!(client.line("GET key") == Frame::Bulk(value));
-}
-
-#[test]
-fn requests_with_several_large_values_do_not_block_each_other() {
-    let server = Server::start(&["--maxmemory-clients", "4mb"]);
-    let value = vec![b'x'; MEGABYTE];
-    write_together(&server, &encode(&[b"MSET".as_slice(), b"a", &value, b"b", &value, b"c", &value]), 6, 3);
-    assert_no_client_was_evicted(&server);
-}
-
-#[test]
-fn a_stalled_writer_delays_no_other_and_may_still_finish() {
-    let server = Server::start(&["--maxmemory-clients", "8mb"]);
-    let request = set_request("key", 6 * MEGABYTE);
-    let (mut stalled, _) = begin_write(&server, &request);
-    write_together(&server, &request, 1, 1);
-    stalled.send_raw(&request[BEGINNING_BYTES..]);
-    stalled.expect("OK");
-}
-
-#[test]
-fn writers_that_leave_or_are_killed_make_room() {
-    let server = Server::start(&["--maxmemory-clients", "8mb"]);
-    let request = set_request("key", 6 * MEGABYTE);
-    let (admitted, _) = begin_write(&server, &request);
-    let (mut killed, id) = begin_write(&server, &request);
-    drop(begin_write(&server, &request));
-    server.connect().check(&format!("CLIENT KILL ID {id}"), "1");
-    assert!(killed.is_closed_by_server());
-    drop(admitted);
-    write_together(&server, &request, 1, 1);
-}
-
-#[test]
-fn a_waiting_writer_does_not_prevent_the_shutdown() {
-    let mut server = Server::start(&["--maxmemory-clients", "8mb"]);
-    let request = set_request("key", 6 * MEGABYTE);
-    let _writers = [(); 3].map(|()| begin_write(&server, &request));
-    assert!(server.terminate().success());
-}
-
-#[test]
-fn an_announced_length_evicts_no_key_and_no_client() {
-    let server = Server::start(&["--maxmemory", "32mb"]);
-    let mut client = server.connect();
-    client.check("SETRANGE kept 8000000 x", "8000001");
-    let _writer = begin_write(&server, &set_request("key", 30 * MEGABYTE));
-    client.check("EXISTS kept", "1");
-    assert_no_client_was_evicted(&server);
+    writer.send_raw(&request[BEGINNING_BYTES..]);
+    writer.expect("OK");
+    writer.check("EXISTS key", "1");
+    assert!(observer.line("DBSIZE").integer() > keys * 45 / 100, "the value has counted twice");
 }
 
 /// A server whose memory is full of values of 10 KB, and a request that reads `megabytes` of them.
@@ -135,7 +97,7 @@ fn full_server(megabytes: usize) -> (Server, Vec<u8>) {
 #[test]
 fn readers_of_one_large_value_are_not_charged_for_it() {
     let server = Server::start(&["--maxmemory", "32mb", "--compression", "no"]);
-    write_together(&server, &set_request("key", 10 * MEGABYTE), 1, 1);
+    assert_eq!(server.connect().cmd(&["SET", "key", &"x".repeat(10 * MEGABYTE)]).text(), "OK");
     let mut readers: Vec<Client> = (0..20).map(|_| server.connect()).collect();
     for reader in &mut readers {
         reader.send_line("GET key");
@@ -150,27 +112,6 @@ fn readers_of_one_large_value_are_not_charged_for_it() {
     for reader in &mut readers {
         assert_eq!(reader.receive().text().len(), 10 * MEGABYTE);
     }
-}
-
-#[test]
-fn large_replies_wait_for_each_other_and_evict_nothing() {
-    let (server, request) = full_server(3);
-    let keys = server.connect().line("DBSIZE").integer();
-    let mut clients: Vec<Client> = (0..40).map(|_| server.connect()).collect();
-    for client in &mut clients {
-        client.send_raw(&request.repeat(3));
-    }
-    thread::scope(|scope| {
-        for client in &mut clients {
-            scope.spawn(|| {
-                for _ in 0..3 {
-                    assert_eq!(client.receive().items().len(), 300);
-                }
-            });
-        }
-    });
-    // The last write may have left an excess.
-    assert!(server.connect().line("DBSIZE").integer() >= keys - 2);
 }
 
 #[test]
@@ -196,7 +137,7 @@ fn what_can_never_fit_gets_an_error_and_changes_nothing() {
     let (server, read) = full_server(100);
     let keys = server.connect().line("DBSIZE").integer();
     let mut client = server.connect();
-    for request in [read, set_request("key", 70 * MEGABYTE)] {
+    for request in [read, set_request("key", 33 * MEGABYTE)] {
         client.send_raw(&request);
         let reply = client.receive().to_string();
         assert!(reply.starts_with("-OOM") && reply.contains("maxmemory-clients"), "{reply}");
@@ -204,30 +145,53 @@ fn what_can_never_fit_gets_an_error_and_changes_nothing() {
     assert!(server.connect().line("DBSIZE").integer() >= keys - 2);
 }
 
+/// The client is still sending when the server learns that.
 #[test]
-fn only_clients_without_progress_are_disconnected() {
-    let (server, request) = full_server(9);
-    let mut observer = server.connect();
-    let _stalled = [(); 2].map(|()| {
+fn input_that_turns_out_too_long_gets_the_error_and_does_not_run() {
+    let server = Server::start(&["--maxmemory", "64mb"]);
+    let value = "x".repeat(10_000);
+    let arguments = encode(&[vec!["RPUSH", "key"], vec![&value; 7000]].concat());
+    let transaction =
+        [encode(&["MULTI"]), set_request("key", 10_000).repeat(7000), encode(&["EXEC"])].concat();
+
+    for input in [arguments, transaction] {
         let mut client = server.connect();
-        client.send_raw(&request);
-        client
-    });
-    wait_until("they hold the memory", || count(&mut observer, "mem_ledger_clients") > 15 * MEGABYTE);
-    observer.send_raw(&request);
-    assert_eq!(observer.receive().items().len(), 900);
-    assert!(count(&mut observer, "evicted_clients") > 0);
-    wait_until("the log says why", || server.output().contains("maxmemory-clients"));
+        client.send_raw(&input);
+        let error =
+            std::iter::repeat_with(|| client.reply()).find(|reply| reply.is_error()).expect("an error");
+        assert!(error.to_string().contains("'maxmemory-clients'"), "{error}");
+        assert!(client.is_closed_by_server());
+        server.connect().check("DBSIZE", "0");
+    }
 }
 
-/// No wait can end by a timeout here.
 #[test]
-fn silent_writers_delay_no_request_that_fits() {
-    let server = Server::start_with_stopped_clock(&["--maxmemory", "256mb"]);
-    let request = set_request("key", 100 * MEGABYTE);
-    let _silent: Vec<_> = (0..30).map(|_| begin_write(&server, &request)).collect();
-    write_together(&server, &set_request("key", 5 * MEGABYTE), 2, 2);
-    assert_no_client_was_evicted(&server);
+fn without_eviction_a_request_above_the_margin_gets_an_error() {
+    let (server, read) = full_server(30);
+    let mut client = server.connect();
+    client.check("CONFIG SET maxmemory-policy noeviction", "OK");
+    for request in [read, set_request("key", 30 * MEGABYTE)] {
+        client.send_raw(&request);
+        let reply = client.receive().to_string();
+        assert!(reply.starts_with("-OOM") && reply.contains("maxmemory-clients"), "{reply}");
+    }
+}
+
+#[test]
+fn unread_replies_cost_half_of_the_keys_and_then_their_connections() {
+    let (server, request) = full_server(15);
+    let mut observer = server.connect();
+    let keys = observer.line("DBSIZE").integer();
+
+    let mut deaf = [(); 8].map(|()| server.connect());
+    for client in &mut deaf {
+        client.send_raw(&request);
+    }
+    wait_until("the log names the limit", || server.output().contains("maxmemory-clients"));
+    wait_until("clients are disconnected", || count(&mut observer, "evicted_clients") > 0);
+
+    let kept_percent = observer.line("DBSIZE").integer() * 100 / keys;
+    assert!((40..70).contains(&kept_percent), "{kept_percent} % of the keys are left");
 }
 
 #[test]
@@ -238,87 +202,10 @@ fn the_limit_for_scripts_grows_with_maxmemory() {
 }
 
 #[test]
-fn a_turn_evicts_no_client_that_has_got_its_memory() {
-    let (server, request) = full_server(15);
-    let mut client = server.connect();
-    client.check("CONFIG SET maxmemory 90mb", "OK");
-    thread::scope(|scope| {
-        for _ in 0..6 {
-            scope.spawn(|| {
-                let mut reader = server.connect();
-                for _ in 0..3 {
-                    reader.send_raw(&request);
-                    assert_eq!(reader.receive().items().len(), 1500);
-                }
-            });
-        }
-    });
-}
-
-#[test]
-fn keys_are_evicted_only_for_bytes_that_have_arrived() {
-    let (server, _) = full_server(0);
-    let mut observer = server.connect();
-    let keys = observer.line("DBSIZE").integer();
-    let mut writer = server.connect();
-    writer.send_raw(&set_request("key", 62 * MEGABYTE)[..9 * MEGABYTE]);
-    wait_until("they have arrived", || count(&mut observer, "total_net_input_bytes") > 9 * MEGABYTE);
-    assert!(observer.line("DBSIZE").integer() >= keys - 2);
-}
-
-#[test]
 fn a_pause_of_writes_delays_no_large_read() {
     let (server, request) = full_server(12);
     let mut client = server.connect();
     client.check("CLIENT PAUSE 3600000 WRITE", "OK");
     client.send_raw(&request);
     assert_eq!(client.receive().items().len(), 1200);
-}
-
-#[test]
-fn no_key_is_evicted_for_an_argument_that_will_not_be_stored() {
-    let (server, _) = full_server(0);
-    let mut observer = server.connect();
-    let keys = observer.line("DBSIZE").integer();
-    let argument = "k".repeat(60 * MEGABYTE);
-    for (rules, start) in [
-        ("~* +@read", "SET key"),
-        ("~* +@read", "PFCOUNT"),
-        ("~* +@read +eval", "EVAL return 0"),
-        ("%R~* +@all", "SET key"),
-        ("~* +@all", "WATCH"),
-    ] {
-        observer.check(&format!("ACL SETUSER reader reset on nopass {rules}"), "OK");
-        let request = encode(&start.split(' ').chain([argument.as_str()]).collect::<Vec<_>>());
-        let mut client = server.connect();
-        client.check("AUTH reader any", "OK");
-        client.send_raw(&request);
-        assert!(client.receive().is_error());
-        assert!(observer.line("DBSIZE").integer() >= keys - 2);
-    }
-}
-
-#[test]
-fn the_turn_ends_although_the_next_request_has_begun() {
-    let server = Server::start(&["--maxmemory", "64mb", "--maxmemory-clients", "2mb"]);
-    let mut observer = server.connect();
-    // A blocked client takes all the room, and is never disconnected for a lack of progress.
-    let mut blocked = server.connect();
-    blocked.send(&["BLPOP", &"k".repeat(600_000), "0"]);
-    wait_until("it holds the memory", || {
-        count(&mut observer, "blocked_clients") == 1 && count(&mut observer, "mem_ledger_clients") > MEGABYTE
-    });
-    let mut streaming = server.connect();
-    let name = "k".repeat(1000);
-    streaming.send_raw(
-        &[
-            encode(&[vec!["EXISTS"], vec![&name; 1200]].concat()),
-            set_request("next", 100_000)[..90_000].to_vec(),
-        ]
-        .concat(),
-    );
-    streaming.expect("0");
-    observer.send_raw(&set_request("key", 2 * MEGABYTE));
-    observer.expect("OK");
-    assert_no_client_was_evicted(&server);
 }

@@ -27,6 +27,7 @@ mod replication_threads;
 mod rollouts;
 mod settings;
 mod slot_loss_notices;
+mod small_containers;
 mod status_reasons;
 #[path = "../../support/mod.rs"]
 mod support;

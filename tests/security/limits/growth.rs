@@ -15,7 +15,7 @@ fn start_uncompressed(flags: &[&str]) -> Server {
     Server::start(&[&["--maxmemory", "32mb"], &NEVER[..], flags].concat())
 }
 
-pub fn info(client: &mut Client, field: &str) -> usize {
+fn info(client: &mut Client, field: &str) -> usize {
     let text = client.line("INFO memory").text();
     let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok());
     value.unwrap_or_else(|| panic!("no {field} in {text}"))

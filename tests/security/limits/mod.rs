@@ -7,7 +7,6 @@ mod copies;
 mod fragmentation;
 mod freed_pages;
 mod growth;
-mod together;
 mod ways;
 
 use std::fs;
@@ -21,13 +20,11 @@ use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
 use crate::support::documents::noise;
 use crate::support::frame::Frame;
+use crate::support::limits::{CODE_MAX_BYTES, MEGABYTE, peak_bytes, status_bytes};
 use crate::support::server::{Server, SetOnDrop};
 
-const MEGABYTE: usize = 1 << 20;
 const MAXMEMORY: &str = "32mb";
 const PEAK_MAX_BYTES: usize = (32 + 32 / 4 + 32) * MEGABYTE;
-/// The most that the program's code counts. A build for tests has several times as much as a release.
-const CODE_MAX_BYTES: usize = 8 * MEGABYTE;
 const GATEWAY_PORT: u16 = 6380;
 
 struct Entrance {
@@ -145,18 +142,6 @@ fn collect_errors(reply: Frame, errors: &mut Vec<String>) {
         }
         _ => {}
     }
-}
-
-/// A size in the status of a process, such as `VmHWM:`.
-fn status_bytes(process: u32, field: &str) -> usize {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("a status");
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("a field");
-    line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") << 10
-}
-
-/// The highest resident memory of a process since the last reset.
-fn peak_bytes(process: u32) -> usize {
-    status_bytes(process, "VmHWM:") - status_bytes(process, "RssFile:").saturating_sub(CODE_MAX_BYTES)
 }
 
 fn check_ways(ways: &[Way], entrances: &[Entrance], processes: &[u32]) {

@@ -10,6 +10,7 @@ mod departed;
 mod failover;
 mod field_expiry;
 mod fills;
+mod full_cache;
 mod interrupted;
 mod limits;
 mod order;
