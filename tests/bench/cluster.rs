@@ -10,8 +10,6 @@
 mod hold;
 #[path = "cluster/replication.rs"]
 mod replication;
-#[path = "../support/mod.rs"]
-mod support;
 #[path = "cluster/waiting.rs"]
 mod waiting;
 

@@ -1,13 +1,13 @@
 //! Replies that wait for the replicas of a slot. A list holds the writes that do not wait, so that a new one needs a
 //! decision.
 
-use crate::support::embedded::EmbeddedServer;
 use larder::cluster::id::{NODE_ID_BYTES, NodeId};
 use larder::command::core::spec::rules::AckRule;
 use larder::command::families;
 use larder::config::Config;
 use larder::config::choices::WriteAcks;
 use larder::resp::args::OwnedArgs;
+use support::embedded::EmbeddedServer;
 
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);
 

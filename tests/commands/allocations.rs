@@ -3,11 +3,11 @@
 //! The test executes commands on its own thread, without sockets, and reads the allocator's count of bytes
 //! for that thread. It does not depend on time.
 
-use crate::support::compression;
-use crate::support::embedded::EmbeddedServer;
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
 use larder::store::memory::size_class::allocated_bytes;
+use support::compression;
+use support::embedded::EmbeddedServer;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

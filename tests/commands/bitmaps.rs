@@ -1,8 +1,8 @@
 //! Bitmap commands, with every option and error. Expected replies are those of Redis 7.4.
 
-use crate::strings::counts;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
+use crate::commands::strings::counts;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]

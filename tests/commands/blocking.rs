@@ -1,7 +1,7 @@
 //! Blocking commands: the order in which clients are served, and the ways in which blocking ends.
 
-use crate::support::client::Client;
-use crate::support::server::{Server, wait_until};
+use support::client::Client;
+use support::server::{Server, wait_until};
 
 /// Waits until `count` clients are blocked.
 #[track_caller]

@@ -1,11 +1,11 @@
 //! Commands give the same replies for compressed strings as for plain ones, and clients do not notice a sweep.
 
-use crate::support::client::Client;
-use crate::support::compression::{ALWAYS, NEVER};
-use crate::support::documents::{FEW, Kind, wait_until_compressed};
-use crate::support::frame::Frame;
-use crate::support::line;
-use crate::support::server::Server;
+use support::client::Client;
+use support::compression::{ALWAYS, NEVER};
+use support::documents::{FEW, Kind, wait_until_compressed};
+use support::frame::Frame;
+use support::line;
+use support::server::Server;
 
 /// Lengths of values, up to both sides of the longest that is compressed.
 const LENGTHS: [usize; 5] = [700, 20_000, 70_000, (128 << 10) - 1, 130 << 10];

@@ -1,9 +1,9 @@
 //! Commands about the client's own connection: HELLO, AUTH, PING, ECHO, SELECT, RESET, QUIT and CLIENT.
 //! Expected replies are those of Redis 7.4.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols, wait_until};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols, wait_until};
 
 #[track_caller]
 fn check(script: &str) {

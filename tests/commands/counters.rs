@@ -1,8 +1,8 @@
 //! INCR and its relatives, with every option and error. Expected replies are those of Redis.
 
-use crate::strings::check;
-use crate::support::frame::Frame;
-use crate::support::server::both_protocols;
+use crate::commands::strings::check;
+use support::frame::Frame;
+use support::server::both_protocols;
 
 #[test]
 fn incr_and_decr() {

@@ -1,8 +1,8 @@
 //! Every command has a test that checks its reply.
 
-use crate::support::pages::{files, read};
 use larder::command::families;
 use std::collections::BTreeSet;
+use support::pages::{files, read};
 
 /// Tests and tools that send commands without a check of each reply.
 const WITHOUT_CHECKS: &[&str] = &[

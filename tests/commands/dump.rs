@@ -1,10 +1,10 @@
 //! DUMP and RESTORE: options, errors, and the exchange of all types with redis-server.
 
-use crate::strings::counts;
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::line;
-use crate::support::server::{Server, both_protocols, reserve_port, wait_until};
+use crate::commands::strings::counts;
+use support::client::Client;
+use support::frame::Frame;
+use support::line;
+use support::server::{Server, both_protocols, reserve_port, wait_until};
 
 /// The payload that DUMP returns for a key.
 #[track_caller]

@@ -2,7 +2,7 @@
 //!
 //! Most expiration times are far ahead or in the past. The tests that need a key to expire poll until it has.
 
-use crate::support::server::{both_protocols, wait_until};
+use support::server::{both_protocols, wait_until};
 
 #[track_caller]
 fn check(script: &str) {

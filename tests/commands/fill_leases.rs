@@ -1,9 +1,9 @@
 //! Fill leases: GETLEASE, UNLEASE and SET with LEASE.
 
-use crate::blocking::{wait_for_blocked, waiting};
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols, wait_until};
+use crate::commands::blocking::{wait_for_blocked, waiting};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols, wait_until};
 
 /// The token in a reply of GETLEASE that starts with this state and value.
 #[track_caller]

@@ -1,8 +1,8 @@
 //! FLUSHDB, FLUSHALL and SWAPDB, also within transactions and with watched keys. Expected replies are those
 //! of Redis 7.4.
 
-use crate::support::client::Client;
-use crate::support::server::both_protocols;
+use support::client::Client;
+use support::server::both_protocols;
 
 #[track_caller]
 fn check(script: &str) {

@@ -1,9 +1,9 @@
 //! FUNCTION and FCALL: loading libraries, their restrictions, and calls on every worker. The module `oracle`
 //! compares the error texts with redis-server.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 /// Loads a library with these functions, each a name and a body.
 #[track_caller]

@@ -1,6 +1,6 @@
 //! Geospatial commands, with every option and error. Expected replies are those of redis-server 7.0.
 
-use crate::support::server::both_protocols;
+use support::server::both_protocols;
 
 /// Runs a script over both protocols, each time on an empty server. A bar separates the replies of RESP2 and
 /// RESP3 where they differ.

@@ -2,11 +2,11 @@
 //!
 //! The clock stands still, so a reader that waits does so until the test ends its wait.
 
-use crate::blocking::{wait_for_blocked, waiting};
-use crate::support::client::Client;
-use crate::support::guard_histories::{self, Target};
-use crate::support::nightly;
-use crate::support::server::Server;
+use crate::commands::blocking::{wait_for_blocked, waiting};
+use support::client::Client;
+use support::guard_histories::{self, Target};
+use support::nightly;
+use support::server::Server;
 
 const GUARD: [&str; 2] = ["--guard", "yes"];
 const REFRESH: [&str; 2] = ["--prefix-rule", r#""" DB 0 REFRESH yes"#];

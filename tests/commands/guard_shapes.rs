@@ -1,9 +1,9 @@
 //! GUARD learns for which shapes of keys it pays to wait, and shows that. The clock stands still.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
+use support::client::Client;
+use support::frame::Frame;
+use support::program::larder_path;
+use support::server::{Server, wait_until};
 
 /// A server with GUARD, the first reader of each key, and a second one.
 struct Readers {
@@ -242,7 +242,7 @@ fn wait_timeouts_and_stopped_shapes_are_shown_by_prefix() {
     assert_eq!(waits_of(client, ""), "3 2 1000 []");
     assert_eq!([info(client, "fill_waits"), info(client, "fill_wait_timeouts")], [3, 2]);
     let sentence = r#"Keys with "revoked:" had 2 wait timeouts in 2 waits. That took 1 s. GUARD has stopped waiting for "revoked:*"."#;
-    let mut advise = std::process::Command::new(LARDER);
+    let mut advise = std::process::Command::new(larder_path());
     let advice = advise.args(["advise", "-p", &readers.server.port()]).output().expect("larder runs").stdout;
     assert!(String::from_utf8_lossy(&advice).contains(sentence), "{}", String::from_utf8_lossy(&advice));
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::client::Client;
-use crate::support::server::{both_protocols, wait_until};
+use support::client::Client;
+use support::server::{both_protocols, wait_until};
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]

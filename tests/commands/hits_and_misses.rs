@@ -1,11 +1,11 @@
 //! Hits and misses are those of Redis, and the same in INFO, for a rule, and for a sampled prefix.
 
-use crate::blocking::waiting;
-use crate::support::client::Client;
-use crate::support::embedded::EmbeddedServer;
-use crate::support::frame::Frame;
-use crate::support::server::Server;
+use crate::commands::blocking::waiting;
 use larder::config::Config;
+use support::client::Client;
+use support::embedded::EmbeddedServer;
+use support::frame::Frame;
+use support::server::Server;
 
 /// The keys before each request. `k:none` and `k:void` do not exist.
 const KEYS: [&str; 8] = [

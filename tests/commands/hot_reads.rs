@@ -8,9 +8,9 @@ use larder::command::core::hot_keys::HotKeys;
 use larder::command::core::registry;
 use larder::config::Config;
 
-use crate::support::embedded::EmbeddedServer;
-use crate::support::frame::Frame;
-use crate::support::server::Server;
+use support::embedded::EmbeddedServer;
+use support::frame::Frame;
+use support::server::Server;
 
 /// Reads after which a key is hot: three raise its frequency, and the fourth changes nothing.
 const WARMING_READS: usize = 4;

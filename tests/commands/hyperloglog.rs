@@ -1,9 +1,9 @@
 //! HyperLogLog commands: counting, merging and invalid values. Expected replies are those of Redis 7.4.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::Server;
-use crate::support::server::both_protocols;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::Server;
+use support::server::both_protocols;
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]

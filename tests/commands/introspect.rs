@@ -3,9 +3,9 @@
 //!
 //! DEBUG SLEEP serves as a slow command, because it takes at least the given time on any machine.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]

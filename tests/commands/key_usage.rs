@@ -1,13 +1,13 @@
 //! HOTKEYS and PREFIX STATS. Most tests have fixed random numbers and a manual clock, so their samples are always the same.
 
-use crate::support::embedded::EmbeddedServer;
-use crate::support::frame::Frame;
-use crate::support::server::both_protocols;
 use larder::base::rng::Rng;
 use larder::config::Config;
 use larder::hub::stats::usage::prefix_of;
 use larder::monitor::Exporter;
 use larder::resp::args::OwnedArgs;
+use support::embedded::EmbeddedServer;
+use support::frame::Frame;
+use support::server::both_protocols;
 
 #[track_caller]
 fn field(row: &Frame, name: &str) -> Frame {

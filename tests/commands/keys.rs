@@ -1,10 +1,10 @@
 //! Generic key commands: existence, renaming, copying, listing, databases and OBJECT. Expected replies are
 //! those of Redis 7.4.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::both_protocols;
 use std::collections::HashSet;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::both_protocols;
 
 #[track_caller]
 fn check(script: &str) {

@@ -1,11 +1,11 @@
 //! Statistics, notifications and access times of generic commands, and their handling of long keys and
 //! values. Expected replies and counts are those of Redis 7.4.
 
-use crate::strings::counts;
-use crate::support::client::Client;
-use crate::support::documents::noise;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
+use crate::commands::strings::counts;
+use support::client::Client;
+use support::documents::noise;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 #[test]
 fn hits_misses_and_changes_match_redis() {

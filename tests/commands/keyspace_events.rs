@@ -2,12 +2,12 @@
 //! event is recorded without a subscriber. The module `oracle` compares the events of commands with
 //! redis-server.
 
-use crate::support::embedded::EmbeddedServer;
 use larder::config::Config;
 use larder::config::choices::KeyspaceEvents;
 use larder::resp::args::OwnedArgs;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+use support::embedded::EmbeddedServer;
 
 /// A server and its events.
 struct Recorder {

@@ -1,9 +1,9 @@
 //! List commands, with every option and error, in both encodings, and blocked clients. Expected replies are
 //! those of Redis 7.4.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols, wait_until};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols, wait_until};
 
 /// Runs a script over both protocols and with both encodings, each time on an empty server.
 #[track_caller]

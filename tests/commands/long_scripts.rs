@@ -1,9 +1,9 @@
 //! Scripts that run for a long time. They delay only other scripts and the clients that need their keys, are atomic,
 //! and can be killed.
 
-use crate::support::client::Client;
-use crate::support::server::{Server, wait_until};
 use std::thread;
+use support::client::Client;
+use support::server::{Server, wait_until};
 
 /// Runs until it is killed.
 const ENDLESS: &str = "while true do end";

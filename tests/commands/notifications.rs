@@ -1,8 +1,8 @@
 //! Keyspace notifications as subscribers receive them, for each class of events.
 
-use crate::support::client::Client;
-use crate::support::documents::noise;
-use crate::support::server::{Server, both_protocols};
+use support::client::Client;
+use support::documents::noise;
+use support::server::{Server, both_protocols};
 
 /// Marks the end of a step on the subscriber's own channel.
 const END: &str = "PUBLISH end of-step";

@@ -2,11 +2,11 @@
 
 use larder::base::rules::definition::RULES_MAX;
 
-use crate::support::client::Client;
-use crate::support::documents::noise;
-use crate::support::frame::Frame;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, both_protocols, wait_until};
+use support::client::Client;
+use support::documents::noise;
+use support::frame::Frame;
+use support::program::larder_path;
+use support::server::{Server, both_protocols, wait_until};
 
 #[test]
 fn rules_are_set_replaced_listed_and_removed() {
@@ -72,7 +72,7 @@ fn only_named_keys_may_end_early() {
 #[test]
 fn a_configuration_that_would_end_all_keys_early_names_the_rule_to_write() {
     let flags = ["--print-config", "--prefix-rule", r#""" GUARD yes JITTER 10"#];
-    let output = std::process::Command::new(LARDER).args(flags).output().expect("larder runs");
+    let output = std::process::Command::new(larder_path()).args(flags).output().expect("larder runs");
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && error.contains("page: JITTER 10"), "{error}");
 }

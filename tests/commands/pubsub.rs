@@ -1,7 +1,7 @@
 //! Pub/sub on one server: delivery, order, and the commands that a subscriber may send.
 
-use crate::support::client::Client;
-use crate::support::server::{Server, both_protocols, wait_until};
+use support::client::Client;
+use support::server::{Server, both_protocols, wait_until};
 
 /// Sends a line and compares all frames that it causes, including pushes.
 #[track_caller]

@@ -1,8 +1,6 @@
 //! PURGE on a single server. `cluster/e2e` tests it over several nodes.
 
-use crate::support::embedded::EmbeddedServer;
-use crate::support::server::{Server, both_protocols, wait_until};
-use crate::tracking::tracking;
+use crate::commands::tracking::tracking;
 use larder::base::slot::slot_of;
 use larder::cluster::slot_set::SlotSet;
 use larder::config::Config;
@@ -10,6 +8,8 @@ use larder::hub::cache::purge::{PURGES_MAX, PurgeProgress};
 use larder::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
 use std::cell::Cell;
 use std::sync::Arc;
+use support::embedded::EmbeddedServer;
+use support::server::{Server, both_protocols, wait_until};
 
 #[test]
 fn keys_of_all_types_are_removed_from_one_database() {

@@ -4,15 +4,15 @@
 //! A scan returns every key that exists from its start to its end. The concurrent writers are seeded and
 //! bounded.
 
-use crate::support::client::Client;
-use crate::support::embedded::EmbeddedServer;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
 use larder::base::rng::Rng;
 use larder::config::Config;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use support::client::Client;
+use support::embedded::EmbeddedServer;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 #[track_caller]
 fn check(script: &str) {

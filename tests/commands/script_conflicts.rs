@@ -5,9 +5,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{env, thread};
 
-use crate::support::client::Client;
-use crate::support::nightly;
-use crate::support::server::{Server, wait_until};
+use support::client::Client;
+use support::nightly;
+use support::server::{Server, wait_until};
 
 const WRITERS: usize = 6;
 /// Each writer moves units from one of these keys to the next, so the writers form cycles.

@@ -1,7 +1,7 @@
 //! EVAL, EVALSHA and SCRIPT on a running server. Expected replies are those of Redis 7.
 
-use crate::support::client::Client;
-use crate::support::server::{Server, both_protocols};
+use support::client::Client;
+use support::server::{Server, both_protocols};
 
 #[track_caller]
 fn check(script: &str) {
@@ -77,7 +77,7 @@ fn read_only_scripts_run_while_writes_are_paused() {
     for line in ["EVAL \"return 1\" 0", "FCALL writer 0", "PUBLISH c m", "PFCOUNT none"] {
         let mut held = server.connect();
         held.send_line(line);
-        crate::support::server::wait_until("the command is delayed", || {
+        support::server::wait_until("the command is delayed", || {
             client.line("INFO clients").text().contains("blocked_clients:1")
         });
         client.check("CLIENT UNPAUSE", "OK");
@@ -185,7 +185,7 @@ fn a_script_serves_blocked_clients() {
     let mut waiter = server.connect();
     let mut pusher = server.connect();
     waiter.send_line("BLPOP list 0");
-    crate::support::server::wait_until("the client is blocked", || {
+    support::server::wait_until("the client is blocked", || {
         pusher.cmd(&["INFO", "clients"]).to_string().contains("blocked_clients:1")
     });
     assert_eq!(eval(&mut pusher, "return redis.call('RPUSH', KEYS[1], 'x')", &["list"], &[]), "1");
@@ -361,7 +361,7 @@ fn scripts_cannot_add_lines_to_info_or_the_log() {
     ];
     assert_eq!(lines, expected);
     eval(&mut client, "redis.log(redis.LOG_WARNING, 'one\\nERROR two')", &[], &[]);
-    crate::support::server::wait_until("the message is logged on one line", || {
+    support::server::wait_until("the message is logged on one line", || {
         server.output().contains("script: one\\nERROR two")
     });
 }

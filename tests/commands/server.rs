@@ -1,7 +1,7 @@
 //! Commands for operators: CONFIG, INFO, COMMAND and SHUTDOWN. Expected replies are those of Redis 7.4.
 
-use crate::support::client::Client;
-use crate::support::server::{Server, both_protocols, wait_until};
+use support::client::Client;
+use support::server::{Server, both_protocols, wait_until};
 
 fn info(client: &mut Client, section: &str, field: &str) -> String {
     let text = client.line(&format!("INFO {section}")).text();

@@ -1,10 +1,10 @@
 //! Set commands, with every option and error. Expected replies are those of Redis 7.4.
 
-use crate::strings::counts;
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
+use crate::commands::strings::counts;
 use std::collections::BTreeSet;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]

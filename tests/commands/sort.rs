@@ -1,6 +1,6 @@
 //! SORT and SORT_RO, with every option and error. Expected replies are those of Redis 7.4.
 
-use crate::support::server::{Server, both_protocols};
+use support::server::{Server, both_protocols};
 
 #[track_caller]
 fn check(script: &str) {

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols, wait_until};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols, wait_until};
 
 /// Disables the encoding for small sets.
 const LARGE: &[&str] = &["--zset-max-listpack-entries", "0"];

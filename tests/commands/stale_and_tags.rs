@@ -3,10 +3,10 @@
 use larder::rdb::value_dump;
 use larder::store::value::Thresholds;
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols, wait_until};
-use crate::tracking::tracking;
+use crate::commands::tracking::tracking;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols, wait_until};
 
 /// The stale window of a key in seconds, and its tags.
 #[track_caller]

@@ -1,9 +1,9 @@
 //! Consumer groups of streams, with every option and error, and XINFO. Expected replies are those of Redis
 //! 7.4.
 
-use crate::streams::{check, check_all, waiting};
-use crate::support::frame::Frame;
-use crate::support::server::Server;
+use crate::commands::streams::{check, check_all, waiting};
+use support::frame::Frame;
+use support::server::Server;
 
 #[test]
 fn xgroup_creates_and_deletes_groups_and_consumers() {

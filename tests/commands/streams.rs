@@ -1,9 +1,9 @@
 //! Stream commands without groups, with every option and error. Expected replies are those of Redis 7.4. Maps
 //! of RESP3 are compared in the form of RESP2.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols, wait_until};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols, wait_until};
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]

@@ -2,9 +2,9 @@
 //!
 //! No test waits for a key to expire: expiration times are far ahead or in the past.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]

@@ -1,8 +1,6 @@
 //! The command table: consistency of every row. Every exception states its reason, and an unnecessary one fails the
 //! test. `oracle::introspection` compares the table with that of Redis.
 
-use crate::support::server::Server;
-use crate::support::tool::{self, is_installed};
 use larder::command::core::context::Cx;
 use larder::command::core::keys;
 use larder::command::core::registry;
@@ -20,6 +18,8 @@ use larder::resp::error::Error;
 use larder::resp::reply_schema::Schema;
 use std::collections::HashSet;
 use std::process::Command;
+use support::server::Server;
+use support::tool::{self, is_installed};
 
 /// Write commands that are allowed when memory is full, because they free memory or add none.
 const WRITES_WITHOUT_DENYOOM: &str = "

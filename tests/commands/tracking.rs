@@ -1,10 +1,10 @@
 //! Client-side caching: tracked keys, and the recipients, order and form of invalidation messages. The
 //! messages match redis-server, except where Redis would leave a client with stale data.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, wait_until};
 use std::collections::HashMap;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, wait_until};
 
 /// A RESP3 client that sent `CLIENT TRACKING ON` with these options.
 #[track_caller]

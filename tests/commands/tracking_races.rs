@@ -2,13 +2,13 @@
 //! server's.
 
 use super::tracking::tracking;
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, wait_until};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, wait_until};
 
 /// A client's copies of the replies to GET, by key.
 type Cache = HashMap<String, Frame>;

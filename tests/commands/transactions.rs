@@ -1,8 +1,5 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH. Expected replies are those of Redis 7.4.
 
-use crate::support::embedded::EmbeddedServer;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
 use larder::app;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -12,6 +9,9 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
+use support::embedded::EmbeddedServer;
+use support::frame::Frame;
+use support::server::{Server, both_protocols};
 
 #[track_caller]
 fn check(script: &str) {

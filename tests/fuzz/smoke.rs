@@ -3,8 +3,6 @@
 //!
 //! `LARDER_TEST_SEED` changes the inputs, and `LARDER_FUZZ_TARGET` selects one target. A failure prints its input.
 
-#[path = "../support/mod.rs"]
-mod support;
 mod targets;
 
 use std::fs;

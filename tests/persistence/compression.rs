@@ -7,19 +7,17 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::data::{larder, start_loaded, wait_for_info};
-use crate::snapshots::directory;
-use crate::support::compression::NEVER;
-use crate::support::documents::{
-    FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, noise, wait_until_compressed,
-};
-use crate::support::frame::Frame;
-use crate::support::server::{Server, has_redis, steady};
-use crate::support::tool;
 use larder::base::rng::Rng;
 use larder::base::text::counted;
 use larder::persistence::save::SLOTS_FIELD;
 use larder::store::compression::snapshot::DICTIONARY_FIELD;
+use support::compression::NEVER;
+use support::data::{larder, start_loaded, wait_for_info};
+use support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, noise, wait_until_compressed};
+use support::files::directory;
+use support::frame::Frame;
+use support::server::{Server, has_redis, steady};
+use support::tool;
 
 /// A server that has evicted compressed orders for a while.
 struct FullServer {

@@ -3,19 +3,18 @@
 use std::fs;
 use std::process::Command;
 
+use support::data::larder;
+use support::documents::{Kind, count, info, noise, wait_until_compressed};
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool::{self, Finished};
+use support::transfer::url;
 use tempfile::TempDir;
-
-use crate::data::larder;
-use crate::from_redis::url;
-use crate::support::documents::{Kind, count, info, noise, wait_until_compressed};
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool::{self, Finished};
 
 const KEYS: usize = 10_000;
 
 fn estimate(words: &[&str]) -> Finished {
-    tool::run(Command::new(LARDER).arg("estimate").args(words), b"")
+    tool::run(Command::new(larder_path()).arg("estimate").args(words), b"")
 }
 
 #[track_caller]

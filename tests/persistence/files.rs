@@ -14,14 +14,13 @@ use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::hub::mailboxes::persistence::Restriction;
 use larder::resp::args::OwnedArgs;
-
-use crate::data::{
+use support::data::{
     assert_equal, contents, fill_all_types, fill_strings, info, larder, start_loaded, wait_for_info,
 };
-use crate::snapshots::directory;
-use crate::support::embedded::EmbeddedServer;
-use crate::support::server::Server;
-use crate::support::tool;
+use support::embedded::EmbeddedServer;
+use support::files::directory;
+use support::server::Server;
+use support::tool;
 
 #[test]
 fn redis_loads_and_accepts_our_file() {

@@ -1,122 +1,16 @@
 //! The ways in from a running Redis: `larder import` into a server or a cluster, and REPLICAOF.
 
-use std::io::{BufRead, BufReader, Lines, Read, Write};
-use std::net::SocketAddr;
-use std::process::{Child, ChildStderr, Command, Stdio};
-use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::process::Command;
 
-use crate::data::{
-    Contents, LARDER, assert_equal, contents, fill_all_types, fill_strings, fill_with_noise, info, larder,
-    larder_command, pipeline, rounds, wait_for_info, wait_for_writes, while_writing,
+use support::data::{
+    assert_equal, contents, fill_all_types, fill_with_noise, info, larder, larder_command, pipeline,
+    wait_for_info, wait_for_writes, while_writing,
 };
-use crate::snapshots::directory;
-use crate::support::cluster::Cluster;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool::{self, Finished};
-
-pub const NO_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
-/// Creates the usual user for replication, and the flags by which a replica logs in as that user.
-pub const REPLICATION_USER: &str = "ACL SETUSER replica on >pw +psync +replconf +ping";
-pub const REPLICATION_LOGIN: [&str; 4] = ["--masteruser", "replica", "--masterauth", "pw"];
-
-pub fn url(server: SocketAddr) -> String {
-    format!("redis://{server}")
-}
-
-/// The URL for the user of [`REPLICATION_USER`].
-pub fn replication_url(server: SocketAddr) -> String {
-    format!("redis://replica:pw@{server}")
-}
-
-/// A process of `larder import` that waits for Enter. Dropping the value ends it.
-pub struct RunningImport {
-    process: Child,
-    progress: Lines<BufReader<ChildStderr>>,
-}
-
-impl RunningImport {
-    pub fn start(target: SocketAddr, arguments: &[&str]) -> Self {
-        let mut command = larder_command(target, &[&["import"], arguments].concat());
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut process = command.spawn().expect("a process");
-        let progress = BufReader::new(process.stderr.take().expect("a pipe")).lines();
-        Self { process, progress }
-    }
-
-    /// Waits for a line of progress with this text.
-    #[track_caller]
-    pub fn wait_for(&mut self, text: &str) {
-        let mut earlier = Vec::new();
-        for line in self.progress.by_ref().map_while(Result::ok) {
-            if line.contains(text) {
-                return;
-            }
-            earlier.push(line);
-        }
-        panic!("the import has ended before '{text}': {earlier:?}");
-    }
-
-    /// Presses Enter, and waits for the end.
-    pub fn cut_over(mut self) -> Finished {
-        // An import that has failed reads no more.
-        let _ = self.process.stdin.take().expect("a pipe").write_all(b"\n");
-        let stderr = Vec::from_iter(self.progress.by_ref().map_while(Result::ok)).join("\n");
-        let mut stdout = String::new();
-        self.process.stdout.take().expect("a pipe").read_to_string(&mut stdout).expect("text");
-        Finished { status: self.process.wait().expect("an end"), stdout, stderr }
-    }
-
-    /// Cuts over. The import must succeed, and its comparison must cover all keys.
-    #[track_caller]
-    pub fn finish(self) {
-        self.finish_with(0);
-    }
-
-    /// Cuts over. The import must end with this exit code, and its comparison must cover all keys that it has copied.
-    #[track_caller]
-    pub fn finish_with(self, exit_code: i32) {
-        let output = self.cut_over();
-        assert_eq!(output.status.code(), Some(exit_code), "{}", output.all());
-        assert!(output.stdout.contains("equal, and none differs"), "{}", output.all());
-    }
-}
-
-impl Drop for RunningImport {
-    fn drop(&mut self) {
-        // Both fail only if the process has ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-/// The keys of all nodes.
-pub fn cluster_contents(cluster: &Cluster) -> Contents {
-    cluster.running().into_iter().flat_map(|node| contents(&mut cluster.connect(node), 1)).collect()
-}
-
-/// Imports while a client writes, and cuts over by Enter. Returns the keys of the source, whose writes are paused then.
-fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce()) -> Contents {
-    fill_all_types(&mut redis.connect());
-    while_writing(redis.address(), |writes| {
-        let mut import =
-            RunningImport::start(target, &[&url(redis.address()), "--pause", "600", "--compare", "600"]);
-        import.wait_for("lag");
-        import.wait_for("press Enter");
-        midway();
-        let began = Instant::now();
-        let before = writes.load(Ordering::Relaxed);
-        for _ in 0..rounds(1) {
-            wait_for_writes(writes);
-        }
-        let count = writes.load(Ordering::Relaxed) - before;
-        println!("measured: {count} writes in {:.1?}", began.elapsed());
-        import.finish();
-        let expected = contents(&mut redis.connect(), 1);
-        redis.connect().check("CLIENT UNPAUSE", "OK");
-        expected
-    })
-}
+use support::files::directory;
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool;
+use support::transfer::{NO_DELAY, import_under_load, url};
 
 #[test]
 fn an_import_has_every_acknowledged_write_despite_a_lost_connection() {
@@ -130,76 +24,6 @@ fn an_import_has_every_acknowledged_write_despite_a_lost_connection() {
     assert_equal(&contents(&mut server.connect(), 1), &expected);
     server.connect().check("FCALL answer 0", "42");
     assert_eq!(info(&mut redis.connect(), "sync_full"), "1");
-}
-
-#[test]
-#[ignore = "nightly"]
-fn a_cluster_gets_commands_on_several_slots_while_a_node_joins() {
-    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
-    let mut cluster = Cluster::start(2, &[]);
-    cluster.wait_ok();
-    let expected = import_under_load(&redis, cluster.address(0), || _ = cluster.join());
-    cluster.wait_ok();
-    assert_equal(&cluster_contents(&cluster), &expected);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn all_primaries_of_a_redis_cluster_are_imported() {
-    if !tool::is_installed("redis-server", &["--version"]) {
-        return;
-    }
-    let redis = Cluster::start_redis(None);
-    let server = Server::start(&[]);
-    redis.fill((0..3_000).map(|number| (format!("key:{number}"), number.to_string())));
-    let unreachable = format!("redis://127.0.0.1:{}", reserve_port());
-    let output = larder(server.address(), &["import", &unreachable, &url(redis.address(4)), "--cut-over"]);
-    assert!(output.all().contains("imported 3,000 keys"), "{}", output.all());
-    server.connect().check("DBSIZE", "3000");
-}
-
-#[test]
-#[ignore = "nightly"]
-fn redis_cli_imports_into_a_cluster() {
-    if !tool::is_installed("redis-cli", &["--version"]) {
-        return;
-    }
-    let Some(redis) = Server::start_redis(&[]) else { return };
-    fill_strings(&mut redis.connect(), 500, 'a');
-    let cluster = Cluster::start(2, &[]);
-    cluster.wait_ok();
-    let target = cluster.address(0).to_string();
-    let source = redis.address().to_string();
-    let words = ["--cluster", "import", &target, "--cluster-from", &source, "--cluster-copy"];
-    let finished = tool::run(Command::new("redis-cli").args(words), b"");
-    assert!(finished.status.success(), "{}", finished.all());
-    assert_equal(&cluster_contents(&cluster), &contents(&mut redis.connect(), 1));
-}
-
-/// Uses the settings in `docs/guides/redis.md`.
-#[test]
-#[ignore = "nightly: it needs redis-shake, which no package registry has"]
-fn redis_shake_copies_through_the_gateway() {
-    if !tool::is_installed("which", &["redis-shake"]) {
-        return;
-    }
-    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
-    fill_strings(&mut redis.connect(), 5_000, 'a');
-    let cluster = Cluster::start(2, &["--gateway-port", "6380"]);
-    let (_dir, dir) = directory();
-    cluster.wait_ok();
-    let page = crate::support::pages::read("docs/guides/redis.md");
-    let settings =
-        page.split("```toml\n").find(|block| block.starts_with("[sync_reader]")).expect("the settings");
-    let settings =
-        settings.split("```").next().unwrap_or_default().replace("SOURCE:6379", &redis.address().to_string());
-    let gateway = format!("{}:6380", cluster.address(0).ip());
-    std::fs::write(format!("{dir}/shake.toml"), settings.replace("LARDER:GATEWAY_PORT", &gateway))
-        .expect("a file");
-    let _shake = tool::Background::start(Command::new("redis-shake").arg("shake.toml").current_dir(&dir));
-    cluster.wait("the keys arrive", || cluster.key_count() == 5_000);
-    redis.connect().check_all("DEL key:1 => 1\nRPUSH list a b => 2");
-    cluster.wait("the changes arrive", || cluster_contents(&cluster) == contents(&mut redis.connect(), 1));
 }
 
 #[test]
@@ -346,7 +170,7 @@ fn a_redis_conf_is_checked_line_by_line() {
         "save 900 1\nsave 60 100\nappendonly yes\nmaxmemory-policy noeviction\npidfile /run/redis\n",
     )
     .expect("a file");
-    let checked = tool::run(Command::new(LARDER).args(["--check-config", &path]), b"").all();
+    let checked = tool::run(Command::new(larder_path()).args(["--check-config", &path]), b"").all();
     let lines: Vec<&str> = checked.lines().skip(1).map(|line| line.trim_start_matches(&path)).collect();
     assert!(
         lines[0].starts_with(":5: pidfile is ignored")
@@ -354,6 +178,6 @@ fn a_redis_conf_is_checked_line_by_line() {
             && lines[2].starts_with(": correct"),
         "{checked}"
     );
-    let converted = tool::run(Command::new(LARDER).args(["--import-config", &path]), b"").all();
+    let converted = tool::run(Command::new(larder_path()).args(["--import-config", &path]), b"").all();
     assert!(converted.contains("save = \"900 1 60 100 60 1\""), "{converted}");
 }

@@ -4,19 +4,16 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::data::{LIBRARY, fill_strings, info, larder, larder_command, pipeline, wait_for_info};
-use crate::differential::{assert_same, lasting_keys, wait_for_replicas};
-use crate::from_redis::{NO_DELAY, REPLICATION_LOGIN, REPLICATION_USER, RunningImport, replication_url, url};
-use crate::snapshots::directory;
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, has_redis, reserve_port, wait_until};
-use crate::support::tool::{self, Finished};
-
-#[track_caller]
-fn assert_fails(output: &Finished, reason: &str) {
-    assert!(!output.status.success() && output.stderr.contains(reason), "{}", output.all());
-}
+use support::data::{fill_strings, info, larder, larder_command, pipeline, wait_for_info};
+use support::differential::{assert_same, lasting_keys, wait_for_replicas};
+use support::files::directory;
+use support::frame::Frame;
+use support::sample_data::LIBRARY;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool;
+use support::transfer::{
+    NO_DELAY, REPLICATION_LOGIN, REPLICATION_USER, RunningImport, assert_fails, replication_url, url,
+};
 
 /// A Redis with the user of [`REPLICATION_USER`].
 fn start_source() -> Option<Server> {
@@ -132,37 +129,6 @@ fn a_replica_whose_link_has_failed_is_not_healthy() {
     source.connect().check("CLIENT KILL TYPE replica", "1");
     wait_until("the link fails", || !info(&mut replica.connect(), "master_link_error").is_empty());
     assert_fails(&larder(replica.address(), &["healthcheck"]), "the target is too small");
-}
-
-#[test]
-#[ignore = "nightly"]
-fn an_import_fails_if_the_source_cluster_changes() {
-    if !has_redis() {
-        return;
-    }
-    let source = Cluster::start_redis(None);
-    let server = Server::start(&[]);
-    let follow = || {
-        let mut import = RunningImport::start(server.address(), &[&url(source.address(0))]);
-        import.wait_for("press Enter");
-        import
-    };
-    let role = |node| source.connect(node).line("ROLE").items()[0].text();
-
-    // The first primary owns slot 0.
-    let import = follow();
-    source.connect(0).check(&format!("CLUSTER SETSLOT 0 MIGRATING {}", source.id(1)), "OK");
-    assert_fails(&import.cut_over(), "has moved slots or failed over");
-    assert_fails(
-        &larder(server.address(), &["import", &url(source.address(1)), "--cut-over"]),
-        "is moving slots",
-    );
-    source.connect(0).check("CLUSTER SETSLOT 0 STABLE", "OK");
-
-    let import = follow();
-    source.connect(5).check("CLUSTER FAILOVER TAKEOVER", "OK");
-    source.wait("a primary steps down", || (0..3).any(|node| role(node) == "slave"));
-    assert_fails(&import.cut_over(), "has moved slots or failed over");
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use crate::data::LARDER;
-use crate::snapshots::directory;
-use crate::support::server::Server;
-use crate::support::tool;
+use support::files::directory;
+use support::program::larder_path;
+use support::server::Server;
+use support::tool;
 
 #[test]
 fn dir_keeps_the_rules_over_a_crash() {
@@ -19,6 +19,7 @@ fn dir_keeps_the_rules_over_a_crash() {
     Server::start(&["--dir", &dir]).connect().check("PREFIX LIST", &rules);
 
     fs::write(format!("{dir}/prefix.rules"), "a JITTER 99").expect("a file");
-    let start = tool::run(std::process::Command::new(LARDER).args(["--port", "0", "--dir", &dir]), b"");
+    let start =
+        tool::run(std::process::Command::new(larder_path()).args(["--port", "0", "--dir", &dir]), b"");
     assert!(start.all().contains("prefix.rules; correct it"), "{}", start.all());
 }

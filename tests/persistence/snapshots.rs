@@ -7,22 +7,15 @@ use std::thread;
 use std::time::Duration;
 
 use larder::base::rng::Rng;
-use tempfile::TempDir;
-
-use crate::data::{
+use support::data::{
     assert_equal, contents, fill_all_types, fill_strings, fill_with_noise, info, pipeline, rounds,
     start_loaded, wait_for_info,
 };
-use crate::support::frame::Frame;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::{http, tool};
-
-/// A directory, and its path as a flag's value.
-pub fn directory() -> (TempDir, String) {
-    let dir = TempDir::new().expect("a directory");
-    let path = dir.path().display().to_string();
-    (dir, path)
-}
+use support::files::directory;
+use support::frame::Frame;
+use support::http;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool;
 
 fn keys(server: &Server) -> i64 {
     server.connect().line("DBSIZE").integer()
@@ -234,7 +227,7 @@ fn a_failed_snapshot_is_reported_and_harms_no_other() {
 /// Writes a script into `dir` that runs a shell line and then the server, in a mount namespace. Returns its path.
 fn with_mounts(dir: &str, line: &str) -> String {
     let script = format!("{dir}/larder");
-    let larder = crate::data::LARDER;
+    let larder = support::program::larder_path();
     let text = format!("#!/bin/sh\nexec unshare -rm sh -c '{line} && exec \"$0\" \"$@\"' {larder} \"$@\"\n");
     tool::write_script(Path::new(&script), &text);
     script

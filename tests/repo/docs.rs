@@ -1,9 +1,6 @@
 //! The handbook and the READMEs match the program: generated tables are current, and names exist. `tidy` checks links.
 //!
-//! `LARDER_TEST_WRITE_README=1 cargo test --test docs` updates the tables.
-
-#[path = "../support/mod.rs"]
-mod support;
+//! `LARDER_TEST_WRITE_README=1 cargo test --test integration docs::` updates the tables.
 
 use larder::cli;
 use larder::command::families;
@@ -81,7 +78,7 @@ fn hold(page: &str, part: &str, expected: &str) {
     }
     let differs = expected.lines().zip(found.lines()).find(|(a, b)| a != b);
     panic!(
-        "{page}, {part}: the program differs; LARDER_TEST_WRITE_README=1 cargo test --test docs updates it.\n\
+        "{page}, {part}: the program differs; LARDER_TEST_WRITE_README=1 cargo test --test integration docs:: updates it.\n\
          first difference (program, page): {differs:#?}"
     );
 }

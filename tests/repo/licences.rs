@@ -1,19 +1,11 @@
 //! `cargo deny` accepts the dependencies by the rules of `.deny.toml`: their licences, their sources, and RustSec's
 //! advisories where that database can be reached.
 
-#[path = "../support/paths.rs"]
-#[expect(dead_code, reason = "other test programs use the rest")]
-mod paths;
-#[path = "../support/tool.rs"]
-#[expect(dead_code, reason = "other test programs use the rest")]
-mod tool;
-#[path = "../support/versions.rs"]
-mod versions;
-
-use paths::repository;
 use std::io::{Write, stderr};
 use std::process::Command;
 use std::time::Duration;
+use support::paths::repository;
+use support::tool;
 
 /// Longest wait for the database of advisories.
 const FETCH_LIMIT: Duration = Duration::from_secs(30);

@@ -1,8 +1,6 @@
 //! The commands in the `sh` blocks of the handbook and the READMEs work.
 
 mod guide;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -11,8 +9,8 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::time::Duration;
 use support::pages::{self, FRONT_PAGE, all_pages, is_build, read};
-use support::paths::LARDER;
 use support::port::ReservedPort;
+use support::program::larder_path;
 use support::server::Server;
 use support::tool;
 
@@ -132,7 +130,7 @@ fn run(blocks: &[String], node_timeout_ms: u32) -> String {
     let folder = tempfile::tempdir().expect("a folder");
     let programs = folder.path().join("target/release");
     fs::create_dir_all(&programs).expect("a folder");
-    symlink(LARDER, programs.join("larder")).expect("a link");
+    symlink(larder_path(), programs.join("larder")).expect("a link");
 
     let server = Server::start(&[]);
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default());

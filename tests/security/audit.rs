@@ -4,10 +4,7 @@ use larder::command::core::spec::category::DANGEROUS;
 use larder::command::core::spec::flags::{ADMIN, WRITE};
 use larder::command::core::spec::rules::AuditRule;
 use larder::command::families;
-
-use crate::links::{GATEWAY, connect_gateway};
-use crate::support::cluster::Cluster;
-use crate::support::server::{Server, wait_until};
+use support::server::{Server, wait_until};
 
 #[test]
 fn each_dangerous_write_is_audited() {
@@ -59,27 +56,6 @@ fn a_purge_is_audited_although_its_client_leaves() {
     server.connect().send_line("PURGE PREFIX key:");
     wait_until("the keys are gone", || admin.line("DBSIZE").integer() == 0);
     assert_eq!(server.output().matches("began PURGE PREFIX key:").count(), 1, "{}", server.output());
-}
-
-#[test]
-fn each_node_audits_a_purge_with_its_user() {
-    let cluster = Cluster::start(2, &[GATEWAY, &["--audit-log", "yes"]].concat());
-    cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER ann on >pw ~* +@all", "OK");
-    assert!(
-        cluster.output().contains("began ACL SETUSER ann on (redacted) ~* +@all"),
-        "{}",
-        cluster.output()
-    );
-    for (mut client, prefix) in [(cluster.connect(0), "direct:"), (connect_gateway(&cluster, 0), "gateway:")]
-    {
-        client.check("AUTH ann pw", "OK");
-        client.check(&format!("PURGE PREFIX {prefix}"), "0");
-        let output = cluster.output();
-        let is_meant =
-            |line: &&str| line.contains(&format!("ran PURGE PREFIX {prefix}")) && line.contains("user=ann");
-        assert_eq!(output.lines().filter(is_meant).count(), 2, "{output}");
-    }
 }
 
 #[test]

@@ -1,11 +1,8 @@
 //! A hostile client costs bounded memory and time, and keeps no other one out.
 
-use std::net::TcpStream;
-
-use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, PEER_PORT};
-use crate::support::nightly;
-use crate::support::server::{Server, reserve_port, wait_until};
+use support::client::{Client, encode};
+use support::nightly;
+use support::server::{Server, reserve_port, wait_until};
 
 const MEGABYTE: usize = 1 << 20;
 
@@ -165,29 +162,6 @@ fn short_requests_cannot_ask_for_endless_work() {
     let request = ["CLIENT", "TRACKING", "ON", "BCAST"].map(String::from).into_iter().chain(prefixes);
     let request: Vec<String> = request.chain(["PREFIX", "299999:a"].map(String::from)).collect();
     assert!(client.cmd(&request).to_string().starts_with("-ERR Prefix '299999:' overlaps"));
-}
-
-#[test]
-fn silent_connections_keep_no_node_out() {
-    let mut cluster = Cluster::start(1, &[]);
-    cluster.wait_ok();
-    let address = (cluster.address(0).ip(), PEER_PORT);
-    let is_over = std::sync::atomic::AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let _end = crate::support::server::SetOnDrop(&is_over);
-        let mut silent: std::collections::VecDeque<_> =
-            (0..300).map(|_| TcpStream::connect(address)).collect();
-        let is_over = &is_over;
-        scope.spawn(move || {
-            while !is_over.load(std::sync::atomic::Ordering::Relaxed) {
-                silent.push_back(TcpStream::connect(address));
-                silent.pop_front();
-                std::thread::sleep(std::time::Duration::from_millis(5));
-            }
-        });
-        cluster.join();
-        cluster.wait_ok();
-    });
 }
 
 fn info(server: &Server, field: &str) -> usize {

@@ -3,12 +3,12 @@
 use std::fs;
 use std::process::Command;
 
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool::{self, Finished};
 use tempfile::TempDir;
 
-use crate::refused_start;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool::{self, Finished};
+use crate::security::refused_start;
 
 /// Makes `NAME.pem` with a certificate and its key: `issue NAME CURVE [flags of openssl x509]`.
 const PREAMBLE: &str = r#"
@@ -62,7 +62,7 @@ impl Folder {
     /// Runs a client whose command line is `line`, and sends PING.
     fn ping(&self, line: &str, port: u16) -> Finished {
         let mut words = line.split(' ');
-        let program = words.next().expect("a program").replace("larder", LARDER);
+        let program = words.next().expect("a program").replace("larder", larder_path());
         let mut command = Command::new(program);
         tool::run(command.args(words).args(["-p", &port.to_string(), "PING"]).current_dir(&self.0), b"")
     }

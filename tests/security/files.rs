@@ -2,32 +2,14 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::Path;
 use std::process::Command;
 
-use crate::support::cluster::Cluster;
-use crate::support::paths::LARDER;
-use crate::support::server::Server;
-use crate::support::tool;
-use crate::write;
+use support::files::{mode, write};
+use support::program::larder_path;
+use support::server::Server;
+use support::tool;
 
-fn mode(path: impl AsRef<Path>) -> u32 {
-    fs::metadata(path).expect("a file").permissions().mode() & 0o777
-}
-
-#[test]
-fn only_the_owner_reads_the_files_of_a_node() {
-    let cluster = Cluster::start(1, &["--dir", "{dir}/data", "--logfile", "{dir}/log"]);
-    cluster.wait_ok();
-    cluster.connect(0).check_all("ACL SETUSER ann on >pw => OK\nSAVE => OK");
-    let data = cluster.dir(0).join("data");
-    assert_eq!(mode(&data), 0o700);
-    assert_eq!(mode(cluster.dir(0).join("log")), 0o600);
-    for name in ["cluster.state", "cluster.id", "cluster.users", "dump.rdb"] {
-        cluster.wait(name, || data.join(name).exists());
-        assert_eq!(mode(data.join(name)), 0o600, "{name}");
-    }
-}
+use crate::security::refused_start;
 
 #[test]
 fn a_link_or_file_at_a_temporary_path_receives_nothing() {
@@ -60,7 +42,7 @@ fn secrets_of_flags_and_environment_stay_out_of_the_configuration_file() {
     assert!(text.contains("wanted") && !text.contains("hush"), "{text}");
     assert_eq!(mode(&config), 0o640);
 
-    let mut print = Command::new(LARDER);
+    let mut print = Command::new(larder_path());
     let printed =
         tool::run(print.arg("--print-config").args(secrets).env("LARDER_REQUIREPASS", "hush-3"), b"").all();
     assert!(printed.contains("#requirepass = \"(hidden)\"") && !printed.contains("hush"), "{printed}");
@@ -76,6 +58,6 @@ fn only_regular_files_are_read() {
     let reply = server.connect().line("ACL LOAD").to_string();
     assert!(reply.contains("not a regular file"), "{reply}");
     let tls = ["--tls-port", "1", "--tls-cert-file", "/dev/null", "--tls-key-file", &users];
-    let output = crate::refused_start(&[&tls[..], &["--tls-auth-clients", "no"]].concat());
+    let output = refused_start(&[&tls[..], &["--tls-auth-clients", "no"]].concat());
     assert!(output.contains("/dev/null: not a regular file"), "{output}");
 }

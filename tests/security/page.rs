@@ -5,14 +5,13 @@ use std::process::{Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-
-use crate::support::http;
-use crate::support::namespaces::{self, Network};
-use crate::support::overview::parse;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool::{self, Background};
-use crate::tls::Authority;
+use support::http;
+use support::namespaces::{self, Network};
+use support::overview::parse;
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tls::Authority;
+use support::tool::{self, Background};
 
 fn headers(page: SocketAddr, login: Option<&str>) -> String {
     let login = login.map(|login| format!("Authorization: Basic {}\r\n", STANDARD.encode(login)));
@@ -61,7 +60,7 @@ fn logins_are_in_the_audit_log_and_wrong_passwords_in_acl_log() {
 fn a_password_does_not_replace_a_client_certificate() {
     let Some(authority) = Authority::new() else { return };
     let start = |page: SocketAddr, flags: &[&str]| {
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         command.args(["--port", "0", "--requirepass", "pw", "--metrics-port", &page.port().to_string()]);
         command.args(authority.server_flags(&reserve_port().to_string())).args(flags);
         Background::start(command.stdout(Stdio::null()))
@@ -105,7 +104,7 @@ fn a_remote_viewer_sees_names_only_where_a_client_could_connect() {
         (ELSEWHERE, "no", false),
         ("127.0.0.1", "no", false),
     ] {
-        let mut command = network.command(0, LARDER);
+        let mut command = network.command(0, larder_path());
         command.args(["--bind", bind, "--protected-mode", protected_mode, "--metrics-bind", "*"]);
         command.args(["--user", "ann on >pw ~* +@all"]).stdout(Stdio::null());
         let _server = Background::start(&mut command);

@@ -1,8 +1,8 @@
 //! The rule of the sandbox: no script holds a userdata other than `cjson.null`, or a value of another run. The fuzz target
 //! `sandbox` checks it for any mix of stops, errors and full heaps.
 
-use crate::support::client::Client;
-use crate::support::server::{Server, wait_until};
+use support::client::Client;
+use support::server::{Server, wait_until};
 
 /// Defines `with(count, value, f)`, which calls `f` with this many copies of a value. `unpack` ends at 7,997.
 const WITH: &str = "local function with(count, value, f, ...) \

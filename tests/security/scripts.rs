@@ -1,10 +1,10 @@
 //! No script ends, holds or bloats the process, whatever it calls.
 
-use larder::rdb::value_dump;
+use support::client::{Client, REPLY_LIMIT};
+use support::sample_data::compressed_payload;
+use support::server::{Server, wait_until};
 
-use crate::bounds::peak_bytes;
-use crate::support::client::{Client, REPLY_LIMIT};
-use crate::support::server::{Server, wait_until};
+use crate::security::bounds::peak_bytes;
 
 /// Memory that the tests of bounds allow. Each of their requests asks for at least twice as much.
 const GROWTH_MAX_BYTES: usize = 100 << 20;
@@ -243,21 +243,6 @@ fn a_reply_of_emptied_tables_has_a_time_limit() {
     // The limit is one of CPU time, which passes slowly on a busy machine.
     client.limit_reading(REPLY_LIMIT * 4);
     assert_eq!(client.cmd(&["EVAL", script, "0"]).to_string(), "-ERR the script's reply is too large");
-}
-
-/// A payload with one string of about `megabytes` MB behind the byte `kind`, compressed as far as LZF can.
-pub fn compressed_payload(kind: u8, megabytes: u32) -> Vec<u8> {
-    const REFERENCE_BYTES: u32 = 264;
-    let references = (megabytes << 20) / REFERENCE_BYTES;
-    let compressed = [b"\x00x".to_vec(), b"\xe0\xff\x00".repeat(references as usize)].concat();
-    let mut payload = vec![kind, 0xc3];
-    for length in [compressed.len() as u32, 1 + references * REFERENCE_BYTES] {
-        payload.push(0x80);
-        payload.extend(length.to_be_bytes());
-    }
-    payload.extend(compressed);
-    value_dump::append_footer(&mut payload, 10);
-    payload
 }
 
 #[test]

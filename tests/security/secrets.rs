@@ -1,8 +1,10 @@
 //! Secrets stay hidden, come from files, and change without a loss.
 
-use crate::support::cluster::{Cluster, SECRET};
-use crate::support::server::{Server, wait_until};
-use crate::{refused_start, write};
+use support::cluster::SECRET;
+use support::files::write;
+use support::server::{Server, wait_until};
+
+use crate::security::refused_start;
 
 #[test]
 fn config_get_hides_secrets() {
@@ -49,35 +51,6 @@ fn no_aclfile_opens_a_server_with_a_password() {
     server.connect().check("AUTH hush", "OK");
     assert_eq!(client.cmd(&["CONFIG", "SET", "requirepass", ""]).text(), "OK");
     server.connect().check("GET key", "nil");
-}
-
-#[test]
-fn an_overridden_requirepass_is_reported() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let server = Server::start(&["--aclfile", &write(dir.path(), "users", ""), "--requirepass", "old"]);
-    let mut client = server.connect();
-    client.check_all("AUTH old => OK\nACL SAVE => OK\nCONFIG SET requirepass new => OK");
-    wait_until("the saved password is reported", || server.output().contains("run ACL SAVE"));
-    assert!(!server.output().contains("has no effect"));
-    client.check("ACL LOAD", "OK");
-    wait_until("the file is named", || server.output().contains("has no effect, because aclfile"));
-
-    let cluster = Cluster::start(1, &[]);
-    cluster.wait_ok();
-    cluster.connect(0).check_all("ACL SETUSER default on => OK\nCONFIG SET requirepass new => OK");
-    let mut client = cluster.connect(0);
-    assert!(client.line("SET key value").to_string().contains("NOAUTH"));
-    client.check_all(
-        "AUTH new => OK\nACL SETUSER default >new >newer => OK\nCONFIG SET requirepass newer => OK",
-    );
-    assert!(
-        client
-            .line("CONFIG SET requirepass other")
-            .to_string()
-            .contains("the cluster defines the user default")
-    );
-    assert!(client.line("ACL SETUSER default nopass").to_string().contains("while requirepass is set"));
-    cluster.wait("the old password is reported", || cluster.output().contains("remove the old one"));
 }
 
 #[test]

@@ -7,79 +7,13 @@ use std::process::Command;
 use larder::base::clock::Clock;
 use larder::config::Config;
 use larder::config::tls::TlsConfigs;
-use tempfile::TempDir;
+use support::files::write;
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tls::Authority;
+use support::tool;
 
-use crate::support::cluster::Cluster;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool;
-use crate::{refused_start, write};
-
-/// Flags of nodes with TLS on all client ports.
-pub const TLS_CLUSTER_FLAGS: [&str; 6] =
-    ["--tls-cluster", "yes", "--gateway-port", "6380", "--cluster-port", "16379"];
-const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-
-/// An authority, and a certificate of it for servers and clients.
-pub struct Authority {
-    pub dir: TempDir,
-    /// Paths of the authority's certificate, of the other one, and of its key.
-    pub files: [String; 3],
-}
-
-impl Authority {
-    pub fn new() -> Option<Self> {
-        if !tool::is_installed("openssl", &["version"]) || !tool::is_installed("redis-cli", &["--version"]) {
-            return None;
-        }
-        let dir = TempDir::new().expect("a folder");
-        let files = ["ca", "cert", "key"].map(|name| dir.path().join(name).display().to_string());
-        let authority = Self { dir, files };
-        authority.openssl(&format!("req -x509 {NEW_KEY} -subj /CN=authority -keyout ca.key -out ca"));
-        let issued = authority.issue("first", "node", 30);
-        for (from, to) in issued.iter().zip(&authority.files[1..]) {
-            fs::rename(from, to).expect("a file");
-        }
-        Some(authority)
-    }
-
-    pub fn openssl(&self, line: &str) {
-        let made = tool::run(Command::new("openssl").args(line.split(' ')).current_dir(&self.dir), b"");
-        assert!(made.status.success(), "{}", made.all());
-    }
-
-    /// Signs a certificate that ends after `days`. Returns the paths of `file.cert` and `file.key`.
-    pub fn issue(&self, file: &str, name: &str, days: i32) -> [String; 2] {
-        write(self.dir.path(), "extensions", "basicConstraints=CA:FALSE");
-        self.openssl(&format!("req {NEW_KEY} -subj /CN={name} -keyout {file}.key -out request"));
-        self.openssl(&format!(
-            "x509 -req -in request -CA ca -CAkey ca.key -days {days} -extfile extensions -out {file}.cert"
-        ));
-        ["cert", "key"].map(|kind| format!("{}/{file}.{kind}", self.dir.path().display()))
-    }
-
-    pub fn server_flags<'a>(&'a self, port: &'a str) -> Vec<&'a str> {
-        let [ca, cert, key] = &self.files;
-        vec!["--tls-port", port, "--tls-ca-cert-file", ca, "--tls-cert-file", cert, "--tls-key-file", key]
-    }
-
-    /// The output of `redis-cli` for these lines. It trusts this authority, and presents the certificate of `own`.
-    fn cli(&self, own: Option<&Self>, address: SocketAddr, lines: &str) -> String {
-        let mut command = Command::new("redis-cli");
-        command.args([
-            "-c",
-            "--tls",
-            "--cacert",
-            &self.files[0],
-            "-h",
-            &address.ip().to_string(),
-            "-p",
-            &address.port().to_string(),
-        ]);
-        command.args(own.iter().flat_map(|own| ["--cert", &own.files[1], "--key", &own.files[2]]));
-        tool::run(&mut command, lines.as_bytes()).stdout
-    }
-}
+use crate::security::refused_start;
 
 fn start(authority: &Authority) -> (Server, SocketAddr) {
     let port = reserve_port();
@@ -102,12 +36,12 @@ fn clients_need_a_certificate_of_the_authority_if_configured() {
         assert_eq!(served, expected, "{setting}");
     }
     server.connect().check("CONFIG SET audit-log yes", "OK");
-    let mut unencrypted = crate::support::client::Client::connect(address).expect("a connection");
+    let mut unencrypted = support::client::Client::connect(address).expect("a connection");
     unencrypted.send_line("SET unencrypted text");
     assert!(unencrypted.try_receive().is_err());
     wait_until("the failure is logged", || server.output().contains("TLS failed"));
     server.connect().check_all("DBSIZE => 0\nCONFIG SET auth-timeout 1 => OK");
-    assert!(crate::support::client::Client::connect(address).expect("a connection").is_closed_by_server());
+    assert!(support::client::Client::connect(address).expect("a connection").is_closed_by_server());
 }
 
 #[test]
@@ -155,32 +89,12 @@ fn certificates_are_replaced_while_a_connection_stays() {
 }
 
 #[test]
-fn a_cluster_redirects_and_forwards_with_tls() {
-    let Some(own) = Authority::new() else { return };
-    let cluster = Cluster::start(3, &[&own.server_flags("6390")[..], &TLS_CLUSTER_FLAGS].concat());
-    cluster.wait_ok();
-    let at = |port| SocketAddr::new(cluster.address(0).ip(), port);
-    let redirected = own.cli(Some(&own), at(6390), "SET a 1\nSET b 2\nSET c 3\nSET d 4\n");
-    assert!(redirected.matches("OK\n").count() == 4 && redirected.contains(":6390"), "{redirected}");
-    assert_eq!(own.cli(Some(&own), at(6380), "MGET a b c d\nDBSIZE\n"), "1\n2\n3\n4\n4\n");
-    let mut status = Command::new(LARDER);
-    status.args(["cluster", "wait", "--size", "3", "-h", &at(0).ip().to_string()]);
-    status.envs(
-        ["LARDER_TLS_CA_CERT_FILE", "LARDER_TLS_CERT_FILE", "LARDER_TLS_KEY_FILE"]
-            .into_iter()
-            .zip(&own.files),
-    );
-    let finished = tool::run(status.env("LARDER_TLS_PORT", "6390").env("LARDER_TLS_CLUSTER", "yes"), b"");
-    assert!(finished.status.success(), "{}", finished.all());
-}
-
-#[test]
 fn subcommands_have_the_tls_flags_of_redis_cli() {
     let Some(own) = Authority::new() else { return };
     let (server, address) = start(&own);
     server.connect().check("CONFIG SET tls-auth-clients yes", "OK");
     let top = |flags: &[&str]| {
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         tool::run(
             command.args(["top", "--once", "--tls", "-p", &address.port().to_string()]).args(flags),
             b"",
@@ -247,7 +161,7 @@ fn certificates_that_clients_would_reject_are_refused() {
 #[test]
 fn a_missing_malformed_or_mismatched_file_ends_the_start() {
     let Some(own) = Authority::new() else { return };
-    let text = crate::write(own.dir.path(), "text", "no PEM");
+    let text = write(own.dir.path(), "text", "no PEM");
     let [_, other_key] = own.issue("other", "node", 1);
     for name in ["tls-cert-file", "tls-key-file", "tls-ca-cert-file"] {
         for path in [text.as_str(), "/missing", other_key.as_str()] {
@@ -284,25 +198,8 @@ fn metrics_need_a_certificate_and_probes_do_not() {
     };
     assert!(get("/metrics", &["-cert", cert, "-key", key]).contains("larder_ready"));
     assert!(get("/metrics", &[]).starts_with("HTTP/1.1 403") && get("/healthz", &[]).ends_with("alive\n"));
-    let unencrypted =
-        crate::support::http::get(([127, 0, 0, 1], port.parse().expect("a port")).into(), "/metrics");
+    let unencrypted = support::http::get(([127, 0, 0, 1], port.parse().expect("a port")).into(), "/metrics");
     assert!(!unencrypted.is_ok_and(|(_, page)| page.contains("larder_ready")));
-}
-
-#[test]
-fn external_clients_get_a_certificate_of_their_own() {
-    let Some(own) = Authority::new() else { return };
-    let Some(external) = Authority::new() else { return };
-    let files =
-        ["--tls-external-cert-file", &external.files[1], "--tls-external-key-file", &external.files[2]];
-    let flags =
-        [&own.server_flags("6390")[..], &TLS_CLUSTER_FLAGS, &files, &["--cluster-external-port", "6391"]];
-    let cluster = Cluster::start(1, &flags.concat());
-    cluster.wait_ok();
-    for (trusted, expected) in [(&own, [true, false]), (&external, [false, true])] {
-        let ping = |port| trusted.cli(Some(&own), SocketAddr::new(cluster.address(0).ip(), port), "PING\n");
-        assert_eq!([6390, 6391].map(|port| ping(port) == "PONG\n"), expected);
-    }
 }
 
 #[test]

@@ -7,21 +7,20 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
 use serde_json::json;
-
-use crate::support::client::Client;
-use crate::support::overview::overview;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool::{self, Background, Finished};
-use crate::tls::Authority;
-use crate::write;
+use support::client::Client;
+use support::files::write;
+use support::overview::overview;
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tls::Authority;
+use support::tool::{self, Background, Finished};
 
 /// Sets the clipboard, overwrites the line, and reverses the rest.
 const HOSTILE: &str = "\x1b]52;c;bait\x07\u{9b}2K\u{202e}";
 
 /// Runs the program. The words of `line` are separated by single spaces.
 fn larder(line: &str, variables: &[(&str, &str)], input: &[u8]) -> Finished {
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     tool::run(
         command.args(line.split(' ')).env_remove("REDISCLI_AUTH").envs(variables.iter().copied()),
         input,
@@ -96,7 +95,7 @@ fn a_named_ca_excludes_those_of_the_system() {
 
     let own = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
     let log = private.dir.path().join("log");
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     command.args(["--port", &own.port().to_string(), "--metrics-port", "0", "--tls-replication", "yes"]);
     command.args(["--replicaof", "127.0.0.1", &port.to_string(), "--logfile"]).arg(&log);
     let _replica = Background::start(command.envs([system, configured]).current_dir(&private.dir));

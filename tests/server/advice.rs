@@ -14,12 +14,11 @@ use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
-
-use crate::support::client::Client;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool;
 use replay::{ACCEPTED_POINTS, Workload, replay};
+use support::client::Client;
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool;
 use traces::{Random, SPECS, Trace};
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -154,7 +153,7 @@ fn a_moment_without_room_does_not_end_the_predictions() {
 }
 
 fn advise(server: &Server, flags: &[&str]) -> String {
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     let finished = tool::run(command.args(["advise", "-p", &server.port()]).args(flags), b"");
     assert!(finished.status.success(), "{}", finished.all());
     finished.stdout

@@ -5,12 +5,13 @@
 //! are checked, because figures and layouts may change. `.ci/run` installs these programs; without `CI=true`
 //! a test with a missing program is skipped.
 
-use crate::support::client::encode;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool::{self, Background, Finished};
 use std::env;
 use std::fs;
 use std::process::Command;
+
+use support::client::encode;
+use support::server::{Server, wait_until};
+use support::tool::{self, Background, Finished};
 use tempfile::NamedTempFile;
 
 fn has_cli() -> bool {

@@ -1,6 +1,12 @@
 //! Parameters from the file, the environment, flags and CONFIG SET, with their precedence and error messages.
 
-use crate::support::paths::LARDER;
+use std::ffi::OsString;
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Output};
+
 use larder::base::version::{set_commit, with_commit};
 use larder::cli::{self, Invocation, logging};
 use larder::config::param::{self, Param, ValueKind};
@@ -8,12 +14,7 @@ use larder::config::params::{Config, PARAMS};
 use larder::config::redis::Dialect;
 use larder::config::store::ConfigStore;
 use larder::config::{file, sources};
-use std::ffi::OsString;
-use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpListener;
-use std::path::Path;
-use std::process::{Command, Output};
+use support::program::larder_path;
 
 /// A valid value that differs from the default.
 fn other_value(param: &Param) -> String {
@@ -101,7 +102,7 @@ pub fn value(store: &ConfigStore, name: &str) -> String {
 
 /// Runs the program without LARDER_ variables of the developer's shell.
 pub fn larder(arguments: &[&str]) -> Output {
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("LARDER_") {
             command.env_remove(name);

@@ -6,12 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::thread;
 
-use crate::support::client::{Client, encode};
-use crate::support::documents::noise;
-use crate::support::frame::Frame;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool;
+use support::client::{Client, encode};
+use support::documents::noise;
+use support::frame::Frame;
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool;
 
 /// The value of `client-output-high-watermark` in these tests. With more unsent bytes, the server executes no
 /// further commands of the client.
@@ -181,7 +181,7 @@ fn clients_above_maxclients_are_rejected() {
 fn maxclients_follows_the_limit_of_open_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let script = dir.path().join("larder");
-    let text = format!("#!/bin/sh\nulimit -n 64\nexec {} \"$@\"\n", LARDER);
+    let text = format!("#!/bin/sh\nulimit -n 64\nexec {} \"$@\"\n", larder_path());
     tool::write_script(&script, &text);
     let server = Server::start_program(script.to_str().expect("UTF-8"), &["--threads", "1"]);
     let mut observer = server.connect();

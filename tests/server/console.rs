@@ -5,14 +5,11 @@ use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 
+use support::line::split;
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool::{self, Background};
 use tempfile::{NamedTempFile, TempDir};
-
-use crate::support::cluster::Cluster;
-use crate::support::line::split;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool::{self, Background, Finished};
-
-pub use crate::support::paths::LARDER;
 
 /// Flags and a command on each line. They run in this order.
 const LINES: &str = r#"
@@ -80,12 +77,6 @@ const FLAG_LINES: &str = r#"
 const SCRIPT: &str = "clear\n# don't stop here\nMULTI\nSET a \"b c\"\n\nINCR a\nEXEC\n2 INCR n\n0 INCR n\n\
     :set nohints\nCLIENT TRACKING on\nGET a\nDEL a\nECHO z\nUNSUBSCRIBE x y\nECHO z\nQUIT\nPING\n";
 
-pub fn run(program: &str, server: &Server, arguments: &[&str], input: &str) -> Finished {
-    let mut command = Command::new(program);
-    command.args((program == LARDER).then_some("cli")).args(["-p", &server.port()]);
-    tool::run(command.args(arguments).env_remove("REDISCLI_AUTH"), input.as_bytes())
-}
-
 /// Runs a line of the shell in a terminal of 120 columns.
 fn in_terminal(line: &str) -> Command {
     let mut command = Command::new("script");
@@ -96,8 +87,14 @@ fn in_terminal(line: &str) -> Command {
 /// A link with the name `redis-cli` in `dir`.
 pub fn link(dir: &TempDir) -> String {
     let link = dir.path().join("redis-cli");
-    symlink(LARDER, &link).expect("a link");
+    symlink(larder_path(), &link).expect("a link");
     link.display().to_string()
+}
+
+pub fn run(program: &str, server: &Server, arguments: &[&str], input: &str) -> tool::Finished {
+    let mut command = Command::new(program);
+    command.args((program == larder_path()).then_some("cli")).args(["-p", &server.port()]);
+    tool::run(command.args(arguments).env_remove("REDISCLI_AUTH"), input.as_bytes())
 }
 
 #[test]
@@ -189,24 +186,13 @@ fn under_its_own_name_an_error_is_the_exit_code() {
         (&["--nosuch"], "", 1, "see `larder help cli`"),
         (&["--cacert", "file", "PING"], "", 1, "need --tls"),
     ] {
-        let finished = run(LARDER, &server, arguments, input);
+        let finished = run(larder_path(), &server, arguments, input);
         assert!(finished.status.code() == Some(code) && finished.all().contains(said), "{}", finished.all());
     }
     // Health checks without the password rely on this.
     assert!(run(&link(&dir), &server, &["ping"], "").status.success());
-    assert!(run(LARDER, &server, &["-a", "secret", "SHUTDOWN"], "").status.success());
-    assert_eq!(run(LARDER, &server, &["PING"], "").status.code(), Some(1));
-}
-
-#[test]
-fn shutdown_succeeds_once_a_cluster_node_has_stopped() {
-    let cluster = Cluster::start(3, &[]);
-    cluster.wait_ok();
-    let url = format!("redis://{}", cluster.address(0));
-    for (command, code) in [("SHUTDOWN", 0), ("PING", 1)] {
-        let finished = tool::run(Command::new(LARDER).args(["cli", "-u", &url, command]), b"");
-        assert_eq!(finished.status.code(), Some(code), "{command}: {}", finished.all());
-    }
+    assert!(run(larder_path(), &server, &["-a", "secret", "SHUTDOWN"], "").status.success());
+    assert_eq!(run(larder_path(), &server, &["PING"], "").status.code(), Some(1));
 }
 
 #[test]
@@ -215,7 +201,7 @@ fn the_prompt_shows_the_state_and_survives_a_lost_connection() {
         return;
     }
     let server = Server::start(&[]);
-    let mut command = in_terminal(&format!("{LARDER} cli -p {}", server.port()));
+    let mut command = in_terminal(&format!("{larder} cli -p {}", server.port(), larder = larder_path()));
     command.env("TERM", "dumb");
     let typed = "SELECT 2\nMULTI\nSET key 1\nEXEC\nCLIENT KILL SKIPME no TYPE normal\nPING\nINCR key\nQUIT\n";
     let finished = tool::run(&mut command, typed.as_bytes());
@@ -237,7 +223,8 @@ fn help_has_the_syntax_and_needs_no_server() {
         (&["nosuch"], "There is no command 'nosuch'"),
         (&[], "Tab completes"),
     ] {
-        let own = tool::run(Command::new(LARDER).args(["cli", "-s", "/none", "help"]).args(words), b"");
+        let own =
+            tool::run(Command::new(larder_path()).args(["cli", "-s", "/none", "help"]).args(words), b"");
         let borrowed = tool::run(Command::new(&ours).args(["-s", "/none", "help"]).args(words), b"");
         let typed = format!("help {}\n", words.join(" "));
         let from_input = tool::run(Command::new(&ours).args(["-s", "/none"]), typed.as_bytes());
@@ -286,17 +273,17 @@ fn prefix_stats_is_a_table_only_in_a_terminal() {
         tool::run(&mut in_terminal(&line), b"").stdout
     };
     for protocol in ["-2", "-3"] {
-        let table = shown(&format!("{LARDER} cli {protocol}"));
+        let table = shown(&format!("{larder} cli {protocol}", larder = larder_path()));
         let cells: Vec<Vec<&str>> =
             table.lines().map(|line| line.split_whitespace().take(5).collect()).collect();
         let expected = [["prefix", "source", "hits", "misses", "keys"], ["\"page:\"", "rule", "0", "1", "1"]];
         assert_eq!(cells[..2], expected, "{table}");
     }
-    for program in [link(&dir), format!("{LARDER} cli --no-raw")] {
+    for program in [link(&dir), format!("{larder} cli --no-raw", larder = larder_path())] {
         assert!(shown(&program).contains("1) \"prefix\""), "{program}");
     }
-    assert!(shown(&format!("{LARDER} cli --raw")).contains("prefix\r\npage:\r\n"));
-    assert!(run(LARDER, &server, &["PREFIX", "STATS"], "").stdout.starts_with("prefix\npage:\n"));
+    assert!(shown(&format!("{larder} cli --raw", larder = larder_path())).contains("prefix\r\npage:\r\n"));
+    assert!(run(larder_path(), &server, &["PREFIX", "STATS"], "").stdout.starts_with("prefix\npage:\n"));
 }
 
 #[test]
@@ -307,7 +294,11 @@ fn a_terminal_gets_control_characters_only_with_raw() {
     let server = Server::start(&[]);
     server.connect().check(r#"SET key "\x1b]0;title\x07\xc2\x9b""#, "OK");
     let shown = |words: &str| {
-        tool::run(&mut in_terminal(&format!("{LARDER} cli -p {} {words}", server.port())), b"").stdout
+        tool::run(
+            &mut in_terminal(&format!("{larder} cli -p {} {words}", server.port(), larder = larder_path())),
+            b"",
+        )
+        .stdout
     };
     let as_reply = |kind: &str| format!("EVAL 'return {{{kind}=redis.call(\"get\", KEYS[1])}}' 1 key");
     for words in [as_reply("ok"), as_reply("err"), "--json GET key".to_owned()] {
@@ -322,7 +313,7 @@ fn a_subscription_prints_its_messages() {
     let server = Server::start(&[]);
     for protocol in ["-2", "-3"] {
         let output = NamedTempFile::new().expect("a file");
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         command.args(["cli", protocol, "-p", &server.port(), "SUBSCRIBE", &format!("news{protocol}")]);
         let _subscriber = Background::start(command.stdout(output.reopen().expect("a file")));
         wait_until("the client listens", || {
@@ -332,27 +323,5 @@ fn a_subscription_prints_its_messages() {
         wait_until("it prints the message", || {
             fs::read_to_string(&output).is_ok_and(|text| text == expected)
         });
-    }
-}
-
-#[test]
-fn redirects_are_followed_only_with_the_flag() {
-    let cluster = Cluster::start(2, &["--cluster-replicas", "0"]);
-    cluster.wait_ok();
-    let address = cluster.address(0);
-    let script: String = (0..20).map(|number| format!("SET key:{number} {number}\n")).collect();
-    let run = |flags: &[&str]| {
-        let mut command = Command::new(LARDER);
-        command.args(["cli", "-h", &address.ip().to_string(), "-p", &address.port().to_string()]);
-        tool::run(command.args(flags), script.as_bytes())
-    };
-    assert!(run(&[]).stderr.starts_with("MOVED "));
-    assert_eq!(run(&["-c"]).stdout, "OK\n".repeat(20));
-    assert_eq!(cluster.key_count(), 20);
-    // With a login, the redirect of a script is checked first.
-    let login = ["-c", "--user", "default", "-a", "any", "EVAL", "return redis.call('get', KEYS[1])", "1"];
-    for number in 0..4 {
-        let finished = run(&[&login[..], &[&format!("key:{number}")]].concat());
-        assert_eq!(finished.stdout, format!("{number}\n"), "{}", finished.all());
     }
 }

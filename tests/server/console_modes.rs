@@ -4,11 +4,12 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool::{self, Background};
 use tempfile::TempDir;
 
-use crate::console::{LARDER, link, run};
-use crate::support::server::{Server, wait_until};
-use crate::support::tool::{self, Background};
+use crate::server::console::{link, run};
 
 const KEYS: &str = r#"SET "te\"xt\xff" value => OK
     SET empty "" => OK
@@ -49,7 +50,7 @@ fn the_version_is_one_of_redis() {
     let dir = TempDir::new().expect("a folder");
     for name in ["redis-cli", "valkey-cli"] {
         let program = dir.path().join(name);
-        symlink(LARDER, &program).expect("a link");
+        symlink(larder_path(), &program).expect("a link");
         let said = |flag| {
             tool::run(Command::new(&program).arg(flag).env("LARDER_REDIS_VERSION", "7.2.5"), b"").stdout
         };

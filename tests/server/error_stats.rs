@@ -1,11 +1,12 @@
 //! A server counts each error that a client gets once, and no error that stays within it.
 
-use crate::support::client::Client;
-use crate::support::error_stats::{ErrorStats, error_stats};
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool;
 use std::process::Command;
+
+use support::client::Client;
+use support::error_stats::{ErrorStats, error_stats};
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool;
 
 #[track_caller]
 fn assert_counted(client: &mut Client, expected: &[(&str, u64)], what: &str) {
@@ -78,7 +79,7 @@ fn errors_that_no_client_gets_do_not_count() {
     client.expect("OK");
     assert_counted(&mut client, &[("ERR", 1)], "dropped replies");
 
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     command.args(["healthcheck", "-p", &server.port()]).env("LARDER_METRICS_PORT", "0");
     let finished = tool::run(&mut command, b"");
     assert!(finished.status.success(), "{}", finished.all());

@@ -3,17 +3,16 @@
 use std::process::Command;
 
 use larder::hub::events::{Event, EventKind};
-
-use crate::support::documents::noise;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool;
+use support::documents::noise;
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool;
 
 /// Waits until `larder events --json` has an event of this kind, and returns all.
 fn events_with(server: &Server, kind: EventKind) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
     wait_until("the event is listed", || {
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         let finished = tool::run(command.args(["events", "--json", "--port", &server.port()]), b"");
         assert!(finished.status.success(), "{}", finished.all());
         events = finished.stdout.lines().map(|line| serde_json::from_str(line).expect("an event")).collect();

@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use support::overview::overview_when;
+use support::server::{Server, reserve_port, wait_until};
 use tempfile::TempDir;
 
-use crate::config::larder;
-use crate::support::overview::overview_when;
-use crate::support::server::{Server, reserve_port, wait_until};
+use crate::server::config::larder;
 
 /// Both outputs of a subcommand.
 fn said(words: &[&str]) -> String {

@@ -1,11 +1,9 @@
 //! Large requests and replies: keys give way to them, up to half of `maxmemory`, and then the largest clients do.
 
-use crate::support::client::{Client, encode};
-use crate::support::documents::count;
-use crate::support::full_cache::{
-    assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline,
-};
-use crate::support::server::{Server, wait_until};
+use support::client::{Client, encode};
+use support::documents::count;
+use support::full_cache::{assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline};
+use support::server::{Server, wait_until};
 
 const MEGABYTE: usize = 1 << 20;
 

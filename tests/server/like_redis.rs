@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::Command;
 
 use larder::config::param;
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool;
 use tempfile::TempDir;
 
-use crate::config::{larder, served, value};
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool;
+use crate::server::config::{larder, served, value};
 
 /// The names and values of CONFIG GET *.
 fn parameters_of(server: &Server) -> Vec<(String, String)> {
@@ -29,7 +29,7 @@ fn write(dir: &Path, name: &str, text: &str) -> String {
 fn start_as_redis(dir: &Path, flags: &[&str]) -> Server {
     let link = dir.join("redis-server");
     if !link.exists() {
-        symlink(LARDER, &link).expect("a link");
+        symlink(larder_path(), &link).expect("a link");
     }
     let own = ["--bind", "127.0.0.1", "--dir", dir.to_str().expect("UTF-8")];
     let server = Server::start_program(link.to_str().expect("UTF-8"), &[&own, flags].concat());

@@ -12,8 +12,7 @@ use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Backlog, Keyspace, OutOfMemory};
-
-use crate::support::server::{Server, wait_until};
+use support::server::{Server, wait_until};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const LONGEST: usize = 60_000;

@@ -1,9 +1,11 @@
 //! The metrics page for Prometheus: complete, valid, and without complaints from promtool.
 
-use crate::support::embedded::EmbeddedServer;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::{http, tool};
+use std::collections::HashMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::{Command, Output};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
@@ -14,11 +16,11 @@ use larder::hub::cluster::{NodeState, NodeStatus, PeerStatus};
 use larder::hub::security::reloads::Reloaded;
 use larder::monitor::{Exporter, METRICS};
 use larder::resp::args::OwnedArgs;
-use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::process::{Command, Output};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use support::embedded::EmbeddedServer;
+use support::http;
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool;
 
 /// A server whose clock stands still. It has keys, a prefix rule, scripts and a tracking client.
 fn used_server() -> EmbeddedServer {
@@ -281,13 +283,13 @@ fn get(port: &str, path: &str) -> (String, String) {
 }
 
 fn larder(arguments: &[&str]) -> Output {
-    Command::new(LARDER).args(arguments).output().expect("the program runs")
+    Command::new(larder_path()).args(arguments).output().expect("the program runs")
 }
 
 #[test]
 fn a_running_server_exports_its_activity() {
     let http = reserve_port().to_string();
-    let server = Server::start_program(LARDER, &["--metrics-port", &http]);
+    let server = Server::start_program(larder_path(), &["--metrics-port", &http]);
     let before = series(&get(&http, "/metrics").1);
     let mut client = server.connect();
     client.check("SET k v EX 100", "OK");
@@ -341,7 +343,7 @@ fn the_expiry_of_a_certificate_is_exported() {
     let tls_port = reserve_port().to_string();
     let files = ["--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-auth-clients", "no"];
     let flags = [&files[..], &["--tls-port", &tls_port, "--metrics-port", &http]].concat();
-    let _server = Server::start_program(LARDER, &flags);
+    let _server = Server::start_program(larder_path(), &flags);
     let page = series(&get(&http, "/metrics").1);
     let expiry = page["larder_certificate_expiry_timestamp_seconds{parameter=\"tls-cert-file\"}"];
     assert_eq!(((expiry - page["process_start_time_seconds"]) / 86_400.0).round(), 30.0);
@@ -366,7 +368,7 @@ fn error_counts_of_all_workers_are_summed_and_reset() {
 fn running_killed_and_oversized_scripts_are_counted() {
     let http = reserve_port().to_string();
     let flags = ["--metrics-port", &http, "--busy-reply-threshold", "50", "--lua-memory-limit", "1mb"];
-    let server = Server::start_program(LARDER, &flags);
+    let server = Server::start_program(larder_path(), &flags);
     let page = || series(&get(&http, "/metrics").1);
     let before = page();
     let mut client = server.connect();
@@ -411,7 +413,7 @@ fn running_killed_and_oversized_scripts_are_counted() {
 #[test]
 fn probes_succeed_and_a_used_port_prevents_the_start() {
     let http = reserve_port().to_string();
-    let server = Server::start_program(LARDER, &["--metrics-port", &http]);
+    let server = Server::start_program(larder_path(), &["--metrics-port", &http]);
     assert_eq!(get(&http, "/healthz").0, "HTTP/1.0 200 OK");
     assert_eq!(get(&http, "/readyz"), ("HTTP/1.0 200 OK".to_owned(), "ready\n".to_owned()));
     let healthy = larder(&["healthcheck", "--port", &server.port()]);
@@ -431,7 +433,7 @@ fn unresolved_seeds_are_reported() {
     let seeds =
         ["--cluster-enabled", "yes", "--cluster-bootstrap-expect", "2", "--cluster-seeds", "no..such"];
     let flags = [&seeds[..], &["--cluster-port", &peers, "--metrics-port", &http]].concat();
-    let server = Server::start_program(LARDER, &flags);
+    let server = Server::start_program(larder_path(), &flags);
     let mut said = String::new();
     wait_until("the seed is named", || {
         said = get(&http, "/readyz").1;

@@ -7,11 +7,10 @@ use std::time::Instant;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder::cluster::health::HealthStatus;
-
-use crate::support::client::Client;
-use crate::support::http;
-use crate::support::overview::{overview, overview_when, page_overview, parse};
-use crate::support::server::{Server, reserve_port, wait_until};
+use support::client::Client;
+use support::http;
+use support::overview::{overview, overview_when, page_overview, parse};
+use support::server::{Server, reserve_port, wait_until};
 
 /// A server with its HTTP port.
 fn start(flags: &[&str]) -> (Server, SocketAddr) {

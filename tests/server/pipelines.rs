@@ -2,9 +2,9 @@
 
 use std::thread;
 
-use crate::support::client::encode;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, wait_until};
+use support::client::encode;
+use support::frame::Frame;
+use support::server::{Server, wait_until};
 
 /// A command with `count` elements behind `head`. Each consists of the words of `element`, with a number for `#`.
 fn long_command(head: &str, count: usize, element: &str) -> Vec<u8> {

@@ -2,8 +2,8 @@
 //! protocol versions. The scanner and the reply writer have unit tests. Here an invalid request must lead to
 //! an error line and a closed connection, without effect on other clients.
 
-use crate::support::client::{Client, encode};
-use crate::support::server::{Server, both_protocols};
+use support::client::{Client, encode};
+use support::server::{Server, both_protocols};
 
 /// Sends `bytes` on a new connection. Returns the replies until the server closes it.
 fn replies_until_closed(server: &Server, bytes: &[u8]) -> Vec<String> {
@@ -173,7 +173,7 @@ fn large_values_may_arrive_in_small_pieces() {
     }
     assert_eq!(client.reply().to_string(), "OK");
     client.send_raw(&[encode(&["GET", "large"]), encode(&["STRLEN", "large"])].concat());
-    assert_eq!(client.reply(), crate::support::frame::Frame::Bulk(value));
+    assert_eq!(client.reply(), support::frame::Frame::Bulk(value));
     assert_eq!(client.reply().integer(), 3_000_000);
 }
 

@@ -1,9 +1,9 @@
 //! The promise of the LRU policies, by Drupal's pattern: pages are read, and then invalidated by counters.
 
-use crate::support::client::Client;
-use crate::support::documents::count;
-use crate::support::invalidated_pages::{Flood, Site};
-use crate::support::server::{Server, wait_until};
+use support::client::Client;
+use support::documents::count;
+use support::invalidated_pages::{Flood, Site};
+use support::server::{Server, wait_until};
 
 const FLAGS: &[&str] = &["--maxmemory", "4mb", "--shards", "4", "--threads", "2", "--compression", "no"];
 

@@ -2,10 +2,10 @@
 
 use std::io::ErrorKind;
 
-use crate::support::client::{Client, encode};
-use crate::support::frame::Frame;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
+use support::client::{Client, encode};
+use support::frame::Frame;
+use support::program::larder_path;
+use support::server::{Server, wait_until};
 
 /// Waits until the server has closed its listeners, which is its first step.
 fn wait_until_it_stops(server: &Server) {
@@ -211,7 +211,7 @@ fn shutdown_now_does_not_wait() {
 #[test]
 fn a_used_port_prevents_the_start_with_one_line() {
     let server = Server::start(&[]);
-    let output = std::process::Command::new(LARDER)
+    let output = std::process::Command::new(larder_path())
         .args(["--port", &server.port(), "--metrics-port", "0"])
         .output()
         .expect("runs");
@@ -225,7 +225,7 @@ fn a_used_port_prevents_the_start_with_one_line() {
 fn a_used_metrics_port_prevents_the_start() {
     let taken = Server::start(&[]);
     // Both ports are taken. The error names the metrics port, as the client port is opened last.
-    let output = std::process::Command::new(LARDER)
+    let output = std::process::Command::new(larder_path())
         .args(["--port", &taken.port(), "--metrics-port", &taken.port()])
         .output()
         .expect("runs");
@@ -238,7 +238,7 @@ fn a_used_metrics_port_prevents_the_start() {
 #[test]
 fn the_log_names_the_node_and_the_reason_for_shutdown() {
     for format in ["text", "json"] {
-        let peers = crate::support::server::reserve_port().to_string();
+        let peers = support::server::reserve_port().to_string();
         let cluster = ["--cluster-enabled", "yes", "--cluster-port", &peers, "--dir", "not/there"];
         let flags = [&cluster[..], &["--logformat", format, "--node-name", "cache-1"]].concat();
         let mut server = Server::start(&flags);

@@ -1,10 +1,11 @@
 //! Tests of the test support: the reply decoder, the line splitter, the versions of programs and the server process.
 
-use crate::support::frame::Frame;
-use crate::support::line;
-use crate::support::server::{Server, both_protocols};
-use crate::support::versions::Wanted::{AtLeast, Exactly};
 use std::io::Cursor;
+
+use support::frame::Frame;
+use support::line;
+use support::server::{Server, both_protocols};
+use support::versions::Wanted::{AtLeast, Exactly};
 
 fn decode(wire: &str) -> String {
     let mut raw = Vec::new();

@@ -4,8 +4,8 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::client::{Client, encode};
-use crate::support::server::{Server, wait_until};
+use support::client::{Client, encode};
+use support::server::{Server, wait_until};
 
 /// The promise for an idle server.
 const WAKE_UPS_PER_SECOND_MAX: f64 = 15.0;

@@ -12,8 +12,8 @@ use super::client::Client;
 pub use super::cluster_client::ClusterClient;
 use super::frame::Frame;
 use super::namespaces::Network;
-use super::paths::LARDER;
 use super::port::LoopbackNet;
+use super::program::larder_path;
 use larder::base::slot::{SLOT_COUNT, slot_of};
 use std::collections::{HashMap, HashSet};
 use std::env;
@@ -63,7 +63,7 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Seeds that belong to other clusters.
     foreign_seeds: Vec<String>,
-    /// The program of the nodes that start later, in place of Larder's binary. At first, it is `LARDER_TEST_SERVER`.
+    /// The program of the nodes that start later, in place of Larder's binary.
     pub program: Option<String>,
     /// See [`Cluster::skew_clocks`].
     clock_skew: Option<ClockSkew>,
@@ -157,7 +157,7 @@ impl Cluster {
             dir: TempDir::new().expect("a directory"),
             nodes: Vec::new(),
             foreign_seeds: Vec::new(),
-            program: env::var("LARDER_TEST_SERVER").ok(),
+            program: None,
             clock_skew: None,
             is_redis: false,
             password: None,
@@ -252,7 +252,7 @@ impl Cluster {
     }
 
     fn larder_command(&self, number: usize, expect: usize) -> Command {
-        let program = self.program.as_deref().unwrap_or(LARDER);
+        let program = self.program.as_deref().unwrap_or(larder_path());
         let mut command = self.command(number, program);
         let node = &self.nodes[number];
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("LARDER_")) {
@@ -338,6 +338,7 @@ impl Cluster {
     }
 
     /// Number of addresses in use or used before.
+    #[expect(clippy::len_without_is_empty, reason = "a cluster has nodes")]
     pub fn len(&self) -> usize {
         self.nodes.len()
     }

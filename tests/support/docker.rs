@@ -10,12 +10,13 @@
 
 use super::cluster::SECRET;
 use super::paths::in_repository;
+use super::program;
 use super::tool::{self, Finished};
 use std::env;
 use std::fs::{self, File};
 use std::io::{Write, stderr};
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -53,10 +54,10 @@ pub struct Engine {
     host: Option<String>,
 }
 
-/// Runs `body` with an engine. `test` is the full name of the calling test. Without an engine the test is
+/// Runs `body` with an engine. Without an engine the test is
 /// skipped, or fails with `CI=true`.
 #[track_caller]
-pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
+pub fn with_engine(body: impl FnOnce(&Engine)) {
     if !tool::is_installed("docker", &["--version"])
         || compose_program().is_none()
         || static_program().is_none()
@@ -67,7 +68,7 @@ pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
         return body(&Engine::start_own());
     }
     // Tests share the name of the image and the engine's folder. A file lock also excludes other processes.
-    let turn = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("docker.lock")).expect("a file");
+    let turn = File::create(program::kept_files().join("docker.lock")).expect("a file");
     turn.lock().expect("a lock on the file");
     if answers(None) {
         let engine = Engine { own: None, host: None };
@@ -82,11 +83,13 @@ pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
     // The namespace has no way to the package mirrors.
     build_with(Command::new(in_repository("docker/build")).arg("--install"));
     let program = env::current_exe().expect("the path of this test program");
+    // The test harness gives each thread the name of its test.
+    let test = thread::current().name().expect("a test calls this").to_owned();
     let mut again = Command::new("unshare");
     again
         .arg("--net")
         .arg(program)
-        .args([test, "--exact", "--include-ignored", "--nocapture"])
+        .args([&test, "--exact", "--include-ignored", "--nocapture"])
         .env(INSIDE, "yes");
     let finished = tool::run_for(&mut again, b"", TEST_LIMIT).unwrap_or_else(|partial| panic!("{partial}"));
     // Measurements are printed even if the test passes.
@@ -156,7 +159,7 @@ fn wait(what: &str, logs: impl Fn() -> String, mut condition: impl FnMut() -> bo
 impl Engine {
     #[track_caller]
     fn start_own() -> Engine {
-        let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join("docker");
+        let kept = program::kept_files().join("docker");
         fs::create_dir_all(&kept).expect("a folder for images");
         // The path of a Unix socket must be short.
         let dir = tempfile::Builder::new().prefix("docker").tempdir_in("/tmp").expect("a folder");

@@ -1,9 +1,9 @@
 //! A server without sockets: one worker and one connection on the calling thread. For tests of what commands
 //! do inside.
 
-use crate::support::compression;
-use crate::support::frame::Frame;
-use crate::support::line;
+use crate::compression;
+use crate::frame::Frame;
+use crate::line;
 use larder::app;
 use larder::base::clock::Clock;
 use larder::base::rng::Rng;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use larder::base::rng::Rng;
 
-use crate::support::client::Client;
-use crate::support::server::wait_until;
+use crate::client::Client;
+use crate::server::wait_until;
 
 const CONNECTIONS: usize = 5;
 const KEYS: [&str; 3] = ["one", "two", "six"];

@@ -1,14 +1,6 @@
-//! Where the tests find the program and the files of the repository. Several packages compile this module.
+//! Where the tests find the files of the repository.
 
 use std::path::{Path, PathBuf};
-
-/// The program under test.
-pub const LARDER: &str =
-    match (option_env!("CARGO_BIN_EXE_larder"), option_env!("CARGO_BIN_EXE_larder-under-test")) {
-        (Some(path), _) | (None, Some(path)) => path,
-        // `tidy` builds and starts no server.
-        (None, None) => "",
-    };
 
 /// The top folder of the repository.
 pub fn repository() -> &'static Path {

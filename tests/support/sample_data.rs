@@ -118,3 +118,18 @@ pub fn describe_key(key: &str, mut run: impl FnMut(&str) -> Frame) -> String {
     };
     format!("{key}: {kind}, expires {}, {value}", expiration(&ask("PEXPIRETIME KEY")))
 }
+
+/// A payload with one string of about `megabytes` MB behind the byte `kind`, compressed as far as LZF can.
+pub fn compressed_payload(kind: u8, megabytes: u32) -> Vec<u8> {
+    const REFERENCE_BYTES: u32 = 264;
+    let references = (megabytes << 20) / REFERENCE_BYTES;
+    let compressed = [b"\x00x".to_vec(), b"\xe0\xff\x00".repeat(references as usize)].concat();
+    let mut payload = vec![kind, 0xc3];
+    for length in [compressed.len() as u32, 1 + references * REFERENCE_BYTES] {
+        payload.push(0x80);
+        payload.extend(length.to_be_bytes());
+    }
+    payload.extend(compressed);
+    value_dump::append_footer(&mut payload, 10);
+    payload
+}

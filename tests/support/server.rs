@@ -2,8 +2,8 @@
 
 use super::client::Client;
 use super::compression;
-use super::paths::LARDER;
 use super::port::ReservedPort;
+use super::program::larder_path;
 use super::tool;
 use std::env;
 use std::fs::{self, File};
@@ -35,12 +35,10 @@ impl Server {
     /// except for the ports and `enable-debug-command`.
     #[track_caller]
     pub fn start(flags: &[&str]) -> Server {
-        let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| LARDER.to_owned());
-        let is_ours = program == LARDER || program.ends_with("/larder");
+        let program = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| larder_path().to_owned());
+        let is_ours = program == larder_path();
         let added = if is_ours { compression::flags(flags) } else { Vec::new() };
-        let mut server = Server::start_program(&program, &[added.as_slice(), flags].concat());
-        server.is_ours = is_ours;
-        server
+        Server::start_program(&program, &[added.as_slice(), flags].concat())
     }
 
     /// As [`start`](Self::start), with a program that accepts `--port` and the flags of redis-server.
@@ -215,7 +213,7 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
         .stderr(errors)
         .spawn()
         .map_err(|error| format!("cannot run {program}: {error}"))?;
-    let mut server = Server { child, port, dir, is_ours: program == LARDER };
+    let mut server = Server { child, port, dir, is_ours: program == larder_path() };
     let deadline = Instant::now() + START_LIMIT;
     loop {
         if let Ok(Some(status)) = server.child.try_wait() {

@@ -8,8 +8,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::VALUE_BYTES;
-use super::support::cluster::{Cluster, ClusterClient};
-use super::support::frame::Frame;
+use support::cluster::{Cluster, ClusterClient};
+use support::frame::Frame;
 
 /// Number of clients that read and write throughout, one request at a time.
 const CLIENTS: usize = 8;

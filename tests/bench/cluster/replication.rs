@@ -3,9 +3,9 @@
 //! All writes go to the slots of one node, so that the other one works only as a replica. The clusters without and with
 //! a replica take turns, so a change of the machine's speed affects both.
 
-use super::support::client::{Client, encode};
-use super::support::cluster::Cluster;
 use super::{has_redis, rss};
+use support::client::{Client, encode};
+use support::cluster::Cluster;
 
 const KEYS: usize = 500_000;
 const VALUE_BYTES: usize = 100;

@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::support::client::{Client, encode};
-use super::support::cluster::Cluster;
-use super::support::frame::Frame;
+use support::client::{Client, encode};
+use support::cluster::Cluster;
+use support::frame::Frame;
 
 /// Longest wait for a reply.
 const PATIENCE: Duration = Duration::from_secs(60);

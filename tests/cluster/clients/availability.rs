@@ -14,12 +14,12 @@ use std::env;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use crate::callers::python;
-use crate::load::Load;
-use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
-use crate::support::paths::in_repository;
-use crate::support::server::Server;
-use crate::support::tool;
+use crate::clients::callers::python;
+use crate::clients::load::Load;
+use support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
+use support::paths::in_repository;
+use support::server::Server;
+use support::tool;
 
 const GATEWAY_PORT: u16 = 6380;
 /// The delay by default. Redisson reads the slot table every five seconds.

@@ -11,10 +11,10 @@ use std::thread;
 use redis::cluster::ClusterClient;
 use redis::{Commands, ProtocolVersion};
 
-use crate::load::Load;
-use crate::support::paths::in_repository;
-use crate::support::server::SetOnDrop;
-use crate::support::tool;
+use crate::clients::load::Load;
+use support::paths::in_repository;
+use support::server::SetOnDrop;
+use support::tool;
 
 /// Number of slots in a cluster.
 pub const SLOTS: usize = 16384;

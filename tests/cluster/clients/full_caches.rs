@@ -1,11 +1,11 @@
 //! Nodes whose memory is full restart one by one. They keep 98 % of their keys, and no caller of redis-py, ioredis or redis-rs sees an
 //! error.
 
-use crate::callers::under_load;
-use crate::support::cluster::{Cluster, LINGER};
-use crate::support::documents::noise;
-use crate::support::http;
-use crate::support::server::steady;
+use crate::clients::callers::under_load;
+use support::cluster::{Cluster, LINGER};
+use support::documents::noise;
+use support::http;
+use support::server::steady;
 
 const METRICS_PORT: u16 = 9121;
 /// More keys than fit.

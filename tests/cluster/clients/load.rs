@@ -7,7 +7,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::{self, JoinHandle};
 
-use crate::support::tool::TOOL_LIMIT;
+use support::tool::TOOL_LIMIT;
 
 /// A running client program.
 pub struct Load {

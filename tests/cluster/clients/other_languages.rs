@@ -8,12 +8,12 @@
 use std::collections::HashSet;
 use std::process::Command;
 
-use crate::callers::{self, has_node, has_python};
-use crate::load::Load;
-use crate::support::cluster::{Cluster, LINGER};
-use crate::support::nightly::is_nightly;
-use crate::support::paths::in_repository;
-use crate::support::tool;
+use crate::clients::callers::{self, has_node, has_python};
+use crate::clients::load::Load;
+use support::cluster::{Cluster, LINGER};
+use support::nightly::is_nightly;
+use support::paths::in_repository;
+use support::tool;
 
 /// Keys that redis-cli writes, with a new connection for each redirect. The scripts write one key for each of the 16384 slots.
 const KEYS: usize = 2_000;

@@ -10,9 +10,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::callers::{SLOTS, load_blocking, one_key_per_slot, redis_rs, value};
-use crate::support::client::REPLY_LIMIT;
-use crate::support::cluster::{Cluster, LINGER};
+use crate::clients::callers::{SLOTS, load_blocking, one_key_per_slot, redis_rs, value};
 use fred::interfaces::{ClientLike, KeysInterface};
 use fred::types::RespVersion;
 use fred::types::config::{Config, ReconnectPolicy, ServerConfig};
@@ -20,6 +18,8 @@ use redis::caching::CacheConfig;
 use redis::cluster::{ClusterClient, cluster_pipe};
 use redis::cluster_async::ClusterConnection;
 use redis::{Commands, ProtocolVersion};
+use support::client::REPLY_LIMIT;
+use support::cluster::{Cluster, LINGER};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 

@@ -11,15 +11,15 @@ use std::process::{Command, Stdio};
 
 use larder::command::families;
 
-use crate::availability::programs;
-use crate::callers::{has_node, has_python, script};
-use crate::load::Load;
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::frame::Frame;
-use crate::support::http;
-use crate::support::server::{has_redis, reserve_port, wait_until};
-use crate::support::tool::{self, Background};
+use crate::clients::availability::programs;
+use crate::clients::callers::{has_node, has_python, script};
+use crate::clients::load::Load;
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::frame::Frame;
+use support::http;
+use support::server::{has_redis, reserve_port, wait_until};
+use support::tool::{self, Background};
 
 const GATEWAY_PORT: u16 = 6380;
 const SENTINEL_PORT: u16 = 26379;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use larder::base::limits::FLUSHED_IN_PLACE_MAX;
 use larder::client::connection::fields_of;
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::frame::Frame;
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::frame::Frame;
 
 /// Longest wait for a reply. A suspended replica delays a reply for longer.
 const REPLY_LIMIT: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@
 //! ```text
 //! RUSTFLAGS="--cfg rustix_use_libc" cargo build --target-dir target/clocks
 //! LARDER_TEST_CLOCKS=$PWD/target/clocks/debug/larder \
-//!     cargo test -p larder-system-tests --test cluster_e2e -- --ignored --nocapture clock_skew
+//!     cargo test -p larder-system-tests --test system -- --ignored --nocapture clock_skew
 //! ```
 
 use std::env;
@@ -13,9 +13,9 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{ClockSkew, Cluster, ClusterClient, SHORT_TIMEOUT};
-use crate::support::paths::in_repository;
-use crate::support::tool;
+use support::cluster::{ClockSkew, Cluster, ClusterClient, SHORT_TIMEOUT};
+use support::paths::in_repository;
+use support::tool;
 
 /// For each node, the offset of its clock in seconds and its rate. The last node joins later.
 const CLOCKS: [(i64, f64); 4] = [(3600, 1.0), (0, 1.05), (0, 0.95), (-3600, 1.0)];

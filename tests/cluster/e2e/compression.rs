@@ -1,10 +1,10 @@
 //! Full nodes with compressed values. Each node has its own dictionary, and the values travel plain.
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::documents::{Kind, SMALL_LIMIT_BYTES, TOO_MANY, count};
-use crate::support::frame::Frame;
-use crate::support::server::steady;
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::documents::{Kind, SMALL_LIMIT_BYTES, TOO_MANY, count};
+use support::frame::Frame;
+use support::server::steady;
 
 /// Writes between two checks for evictions.
 const BATCH: usize = 5_000;

@@ -8,11 +8,11 @@ use std::thread;
 use larder::hub::overview::model::Overview;
 use tempfile::NamedTempFile;
 
-use crate::health::larder;
-use crate::support::overview::parse;
-use crate::support::paths::LARDER;
-use crate::support::server::{reserve_port, wait_until};
-use crate::support::tool::{self, Background, Finished};
+use crate::e2e::health::larder;
+use support::overview::parse;
+use support::program::larder_path;
+use support::server::{reserve_port, wait_until};
+use support::tool::{self, Background, Finished};
 
 /// The demo. It is asked to stop when this is dropped, because a killed one would leave its nodes.
 struct Demo {
@@ -26,7 +26,7 @@ impl Demo {
     fn start(flags: &[&str]) -> Self {
         let gateway = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
         let output = NamedTempFile::new().expect("a file");
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         command.args(["cluster", "demo", "-p", &gateway.port().to_string()]).args(flags);
         command.env("LARDER_REQUIREPASS", "for another server").stdout(output.reopen().expect("a file"));
         let demo = Self { process: Background::start(&mut command), output, gateway };
@@ -45,17 +45,19 @@ impl Demo {
 
     /// Runs the first printed line with this word.
     fn run_suggestion(&self, word: &str) -> Finished {
-        let line = self
-            .printed()
-            .lines()
-            .find(|line| line.contains(word))
-            .expect(word)
-            .replacen("larder", LARDER, 1);
+        let line = self.printed().lines().find(|line| line.contains(word)).expect(word).replacen(
+            "larder",
+            larder_path(),
+            1,
+        );
         tool::run(Command::new("sh").args(["-c", &line]), b"")
     }
 
     fn cli(&self, words: &[&str]) -> Finished {
-        tool::run(Command::new(LARDER).args(["cli", "-p", &self.gateway.port().to_string()]).args(words), b"")
+        tool::run(
+            Command::new(larder_path()).args(["cli", "-p", &self.gateway.port().to_string()]).args(words),
+            b"",
+        )
     }
 
     fn overview(&self) -> Overview {
@@ -96,8 +98,10 @@ fn the_demo_keeps_a_key_over_a_crash_and_leaves_no_node() {
     demo.wait_for("node-3 has ended");
 
     // The ports of the dead node are closed, but another demo must not take them.
-    let refused =
-        tool::run(Command::new(LARDER).args(["cluster", "demo", "-p", &demo.ports()[6].to_string()]), b"");
+    let refused = tool::run(
+        Command::new(larder_path()).args(["cluster", "demo", "-p", &demo.ports()[6].to_string()]),
+        b"",
+    );
     assert!(refused.stderr.contains("stop the demo or server that has it"), "{}", refused.all());
     let other = Demo::start(&["--no-traffic"]);
     assert!(other.ports().iter().all(|port| !demo.ports().contains(port)), "{}", other.printed());

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use larder::hub::events::{Event, EventKind};
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::paths::LARDER;
-use crate::support::tool::{self, Background};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::program::larder_path;
+use support::tool::{self, Background};
 
 const NAMED: &[&str] = &["--node-name", "node-{ip}"];
 const WITH_DIR: &[&str] = &["--dir", "{dir}"];
@@ -27,7 +27,7 @@ fn name(cluster: &Cluster, number: usize) -> String {
 
 fn larder_events(cluster: &Cluster, number: usize, flag: &str) -> Command {
     let address = cluster.address(number);
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     command.args([
         "events",
         "--host",

@@ -4,11 +4,11 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use crate::health::larder;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::documents::noise;
-use crate::support::http;
-use crate::support::overview::overview_when;
+use crate::e2e::health::larder;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::documents::noise;
+use support::http;
+use support::overview::overview_when;
 
 const METRICS: &[&str] = &["--metrics-bind", "{ip}", "--metrics-port", "9121"];
 

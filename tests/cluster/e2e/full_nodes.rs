@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, ClusterClient};
-use crate::support::invalidated_pages::{Flood, Site};
-use crate::support::server::{SetOnDrop, steady};
+use support::client::Client;
+use support::cluster::{Cluster, ClusterClient};
+use support::invalidated_pages::{Flood, Site};
+use support::server::{SetOnDrop, steady};
 
 const VALUE_BYTES: usize = 4000;
 /// More keys than three nodes hold.

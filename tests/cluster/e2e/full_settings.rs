@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::nightly::{assert_within, is_nightly};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::nightly::{assert_within, is_nightly};
 
 /// The bound that the handbook gives for `cluster.state`.
 const STATE_MAX_BYTES: u64 = 4 * 1024 * 1024;

@@ -5,12 +5,12 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::http;
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool::{self, Finished};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::http;
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool::{self, Finished};
 
 /// Flags for a gateway and the metrics.
 pub const PORTS: &[&str] = &["--gateway-port", "6380", "--metrics-bind", "{ip}", "--metrics-port", "9121"];
@@ -21,7 +21,7 @@ pub fn gateway(cluster: &Cluster, number: usize) -> SocketAddr {
 
 /// Runs a subcommand for the server at this address.
 pub fn larder(address: SocketAddr, words: &[&str]) -> Finished {
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     command.args(words).args(["--host", &address.ip().to_string(), "--port", &address.port().to_string()]);
     tool::run(&mut command, b"")
 }
@@ -29,7 +29,7 @@ pub fn larder(address: SocketAddr, words: &[&str]) -> Finished {
 /// Runs the first command that an output has in backticks, as it stands there.
 fn run_suggestion(finished: &Finished) -> Finished {
     let suggestion = finished.stdout.split('`').nth(1).expect("a command");
-    tool::run(Command::new(LARDER).args(suggestion.split(' ').skip(1)), b"")
+    tool::run(Command::new(larder_path()).args(suggestion.split(' ').skip(1)), b"")
 }
 
 fn page(cluster: &Cluster, number: usize, path: &str) -> String {

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
-use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
-use crate::support::nightly::is_nightly;
-use crate::support::server::SetOnDrop;
+use support::client::{Client, encode};
+use support::cluster::Cluster;
+use support::nightly::is_nightly;
+use support::server::SetOnDrop;
 
 /// Requests in one pipeline.
 const BATCH: usize = 1_000;

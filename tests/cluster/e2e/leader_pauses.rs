@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::cluster::{Cluster, SHORT_TIMEOUT};
 
 /// Length of a pause: less than half a lease, after which the leader would grant new leases to all members.
 const PAUSE: Duration = Duration::from_millis(900);

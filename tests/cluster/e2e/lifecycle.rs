@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
-use crate::support::frame::Frame;
+use support::client::Client;
+use support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
+use support::frame::Frame;
 
 /// Valkey GLIDE learns one slot per MOVED, and does not retry a request that meets the end of its connection.
 #[test]
@@ -305,7 +305,7 @@ fn external_clients_get_external_addresses() {
 }
 
 /// The content of a key, sorted so that it does not depend on the encoding.
-fn content(client: &mut crate::support::cluster::ClusterClient, key: &str) -> Vec<String> {
+fn content(client: &mut support::cluster::ClusterClient, key: &str) -> Vec<String> {
     let read: &[&str] = match client.cmd(&["TYPE", key]).text().as_str() {
         "list" => &["LRANGE", key, "0", "-1"],
         "set" => &["SMEMBERS", key],

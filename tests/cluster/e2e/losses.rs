@@ -9,11 +9,11 @@ use larder::hub::events::EventKind;
 use larder::hub::events::key_estimates::KeyEstimates;
 use larder::hub::events::losses::LossRecord;
 
-use crate::health::{PORTS, gateway, larder};
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::http;
-use crate::support::overview::{overview_when, page_overview};
+use crate::e2e::health::{PORTS, gateway, larder};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::http;
+use support::overview::{overview_when, page_overview};
 
 const UNREPLICATED: &[&str] = &["--dir", "{dir}", "--cluster-replicas", "0"];
 const KEYS: u64 = 3000;

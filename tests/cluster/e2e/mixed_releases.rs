@@ -7,11 +7,11 @@ use std::env;
 
 use larder::base::format::RELEASE_LEVEL;
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::paths::LARDER;
-use crate::support::sample_data;
-use crate::support::writers::{PORTS, Writers, gateway_address};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::program::larder_path;
+use support::sample_data;
+use support::writers::{PORTS, Writers, gateway_address};
 
 const NODES: usize = 3;
 /// Attempts of the writers while a node is stopped.
@@ -26,7 +26,7 @@ struct Release {
 
 /// The old release and the new one.
 fn releases() -> [Release; 2] {
-    let this_build = |pretended_level| Release { program: LARDER.to_owned(), pretended_level };
+    let this_build = |pretended_level| Release { program: larder_path().to_owned(), pretended_level };
     match env::var("LARDER_TEST_LAST_RELEASE") {
         Ok(program) if !program.is_empty() => [Release { program, pretended_level: 0 }, this_build(0)],
         _ => [this_build(0), this_build(RELEASE_LEVEL + 1)],

@@ -6,9 +6,9 @@ use larder::cluster::health::HealthStatus;
 use larder::hub::events::EventKind;
 use larder::hub::overview::model::{Condition, NodeRow, Overview};
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::overview::{overview, overview_when};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::overview::{overview, overview_when};
 
 const KEYS: u64 = 3000;
 

@@ -6,12 +6,13 @@ use std::process::Command;
 
 use larder::monitor::asset;
 
-use crate::health::PORTS;
-use crate::support::browser::{Browser, has_browser};
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::paths::{LARDER, in_repository};
-use crate::support::server::{Server, reserve_port};
-use crate::support::tool::{self, Finished};
+use crate::e2e::health::PORTS;
+use support::browser::{Browser, has_browser};
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::paths::in_repository;
+use support::program::larder_path;
+use support::server::{Server, reserve_port};
+use support::tool::{self, Finished};
 
 const PAGE_MAX_BYTES: usize = 150_000;
 const NO_PROBLEMS: [&str; 0] = [];
@@ -41,7 +42,7 @@ fn open_server(host: &str, flags: &[&str]) -> (Server, Browser) {
 /// Runs commands of the page in a shell that has no program but `larder`.
 fn run_copied(commands: &str) -> Finished {
     let folder = tempfile::tempdir().expect("a folder");
-    symlink(LARDER, folder.path().join("larder")).expect("a link");
+    symlink(larder_path(), folder.path().join("larder")).expect("a link");
     tool::run(Command::new("/bin/sh").args(["-ec", commands]).env("PATH", folder.path()), b"")
 }
 

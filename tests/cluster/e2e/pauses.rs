@@ -1,6 +1,6 @@
 //! Slots without replicas pause while their node is away, and start empty once its keys are known to be gone.
 
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::cluster::{Cluster, SHORT_TIMEOUT};
 
 /// Number of keys.
 const KEYS: usize = 900;

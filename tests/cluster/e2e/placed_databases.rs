@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use crate::health::{PORTS, gateway, larder, status_json};
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::documents::noise;
+use crate::e2e::health::{PORTS, gateway, larder, status_json};
+use support::client::Client;
+use support::cluster::Cluster;
+use support::documents::noise;
 
 /// Moves database 1 to a node, and waits for the end of the move.
 #[track_caller]

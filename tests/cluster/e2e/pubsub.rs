@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, LINGER};
-use crate::support::frame::Frame;
 use larder::base::slot::slot_of;
+use support::client::{Client, encode};
+use support::cluster::{Cluster, LINGER};
+use support::frame::Frame;
 
 /// Messages of each publisher in a stable cluster.
 const MESSAGES: u64 = 3_000;

@@ -1,7 +1,7 @@
 //! A long list and a long stream are written and read continuously while their node drains. No element is
 //! lost, duplicated or reordered, and clients wait no longer than for any other slot.
 //!
-//! `LARDER_TEST_QUEUE=2000000 cargo test -p larder-system-tests --test cluster_e2e -- --ignored --nocapture queues` uses a
+//! `LARDER_TEST_QUEUE=2000000 cargo test -p larder-system-tests --test system -- --ignored --nocapture queues` uses a
 //! queue of 30 MB.
 
 use std::collections::VecDeque;
@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, ClusterClient};
-use crate::support::frame::Frame;
-use crate::support::server::SetOnDrop;
+use support::client::Client;
+use support::cluster::{Cluster, ClusterClient};
+use support::frame::Frame;
+use support::server::SetOnDrop;
 
 /// Number of elements by default. They need tens of migration records.
 const ELEMENTS: usize = 100_000;

@@ -1,8 +1,8 @@
 //! Writes that are refused before they run: the replica has no room, or `min-replicas-to-write` is not met.
 
-use crate::health::{PORTS, gateway};
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
+use crate::e2e::health::{PORTS, gateway};
+use support::client::Client;
+use support::cluster::Cluster;
 
 const NO_ROOM: &str = "OOM command not allowed when the replica of its key has no room.";
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";

@@ -5,13 +5,13 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
-use crate::support::documents::noise;
-use crate::support::frame::Frame;
-use crate::support::http;
-use crate::support::paths::LARDER;
-use crate::support::server::SetOnDrop;
-use crate::support::tool;
+use support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
+use support::documents::noise;
+use support::frame::Frame;
+use support::http;
+use support::program::larder_path;
+use support::server::SetOnDrop;
+use support::tool;
 
 /// Number of keys of each data type.
 const KEYS: usize = 100;
@@ -226,7 +226,7 @@ fn two_zones_are_degraded_until_a_third_one_has_a_voter() {
     cluster.wait("the zone is named", || health(&cluster).contains("1 of 3 voters would be left"));
     let larder = |words: &[&str]| {
         let host = cluster.address(0).ip().to_string();
-        tool::run(Command::new(LARDER).args(words).args(["-h", &host]), b"")
+        tool::run(Command::new(larder_path()).args(words).args(["-h", &host]), b"")
     };
     let waited = larder(&["cluster", "wait", "--size", "4"]);
     assert!(waited.status.success(), "a rollout cannot go on: {}", waited.all());

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
-use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
-use crate::support::server::SetOnDrop;
+use support::client::{Client, encode};
+use support::cluster::Cluster;
+use support::frame::Frame;
+use support::server::SetOnDrop;
 
 /// Hash tags of one node. A round has a transaction for each of them, in one pipeline.
 const TAGS: usize = 64;

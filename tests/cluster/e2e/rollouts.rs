@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use larder::base::slot::SLOT_COUNT;
 
-use crate::support::cluster::Cluster;
-use crate::support::documents::noise;
-use crate::support::http;
-use crate::support::paths::LARDER;
-use crate::support::server::steady;
-use crate::support::tool::{self, Finished};
+use support::cluster::Cluster;
+use support::documents::noise;
+use support::http;
+use support::program::larder_path;
+use support::server::steady;
+use support::tool::{self, Finished};
 
 const METRICS_PORT: u16 = 9121;
 /// Part of the message for keys without room.
@@ -66,7 +66,7 @@ fn a_node_is_ready_with_its_share() {
 
 fn larder(cluster: &Cluster, number: usize, words: &[&str]) -> Finished {
     let address = cluster.address(number);
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     command.arg("cluster").args(words);
     command.args(["--host", &address.ip().to_string(), "--port", &address.port().to_string()]);
     tool::run(&mut command, b"")

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use crate::health::{PORTS, gateway, larder};
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::documents::noise;
+use crate::e2e::health::{PORTS, gateway, larder};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::documents::noise;
 
 /// A library with one function of the same name, which returns `result`.
 fn library(name: &str, result: usize) -> String {

@@ -6,10 +6,10 @@
 
 use std::fs;
 
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
 use larder::base::slot::slot_of;
+use support::client::Client;
+use support::cluster::Cluster;
+use support::frame::Frame;
 
 const POPPING: usize = 240;
 const READING: usize = 60;

@@ -1,22 +1,23 @@
 //! A container with a memory limit and no CPU limit sees all cores of its host. With the default settings, a server and a
 //! gateway stay within small memory cgroups on a host that pretends to have 64 cores. The tests need root.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
-use std::{env, fs};
 
 use larder::base::rng::Rng;
 use tempfile::TempDir;
 
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::documents::{count, token};
-use crate::support::full_cache::assert_promised_peak;
-use crate::support::limits::MEGABYTE;
-use crate::support::paths::{LARDER, in_repository};
-use crate::support::server::Server;
-use crate::support::tool;
+use support::client::Client;
+use support::cluster::Cluster;
+use support::documents::{count, token};
+use support::full_cache::assert_promised_peak;
+use support::limits::MEGABYTE;
+use support::paths::in_repository;
+use support::program::larder_path;
+use support::server::Server;
+use support::tool;
 
 const SIZES: [usize; 2] = [128 * MEGABYTE, 256 * MEGABYTE];
 const CONNECTIONS: usize = 128;
@@ -63,7 +64,7 @@ impl Container {
         let built = tool::run(&mut compiler, b"");
         assert!(built.status.success(), "{}", built.all());
 
-        let server = env::var("LARDER_TEST_SERVER").unwrap_or_else(|_| LARDER.to_owned());
+        let server = larder_path();
         let processes = self.cgroup.join("cgroup.procs");
         let script = self.dir.path().join("start");
         tool::write_script(

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::support::cluster::{Cluster, PEER_PORT, SECRET, SHORT_TIMEOUT};
-use crate::support::paths::LARDER;
+use support::cluster::{Cluster, PEER_PORT, SECRET, SHORT_TIMEOUT};
+use support::program::larder_path;
 
 /// Waits until node 0 serves and shows no reason.
 fn serves(cluster: &Cluster) {
@@ -50,7 +50,7 @@ fn a_node_with_another_secret_reports_it() {
         let address = cluster.address(other);
         let words =
             ["cluster", "status", "--host", &address.ip().to_string(), "--port", &address.port().to_string()];
-        let output = Command::new(LARDER).args(words).output().expect("the program runs");
+        let output = Command::new(larder_path()).args(words).output().expect("the program runs");
         status = String::from_utf8_lossy(&output.stdout).into_owned();
         status.contains("other nodes are rejected: different cluster-secret") && status.contains(&seed)
     });

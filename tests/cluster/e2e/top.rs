@@ -7,11 +7,11 @@ use std::process::Command;
 use larder::hub::overview::model::Overview;
 use tempfile::TempDir;
 
-use crate::health::{PORTS, gateway, larder};
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool;
+use crate::e2e::health::{PORTS, gateway, larder};
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::program::larder_path;
+use support::server::{Server, wait_until};
+use support::tool;
 
 /// A key that would clear the screen and set its title, and the text that stands for it.
 const HOSTILE_KEY: &str = "\x1b[2J\x1b]0;title\x07key";
@@ -36,7 +36,7 @@ impl Terminal {
     fn start(address: SocketAddr, variable: &str) -> Self {
         let terminal = Self { dir: TempDir::new().expect("a directory") };
         tool::write_script(&terminal.dir.path().join("script"), SCRIPT);
-        let program = LARDER;
+        let program = larder_path();
         let line = format!("{variable} ./script '{program}' top -h {} -p {}", address.ip(), address.port());
         terminal.tmux(&["new-session", "-d", "-x", "80", "-y", "24", &line]);
         terminal
@@ -196,7 +196,7 @@ fn scripts_get_one_report() {
 fn the_password_comes_from_the_flag_or_from_the_variable_of_redis_cli() {
     let server = Server::start(&["--requirepass", "secret"]);
     let run = |words: &[&str], variable: &str| {
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         tool::run(command.args(words).args(["-p", &server.port()]).env("REDISCLI_AUTH", variable), b"")
     };
     for subcommand in ["top", "status", "events"] {

@@ -3,9 +3,9 @@
 
 use std::collections::HashSet;
 
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
+use support::client::Client;
+use support::cluster::Cluster;
+use support::frame::Frame;
 
 /// Number of keys in the cluster.
 const KEYS: usize = 400;

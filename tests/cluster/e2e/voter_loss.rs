@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::cluster::{Cluster, SHORT_TIMEOUT};
 
 fn ids(cluster: &Cluster) -> BTreeSet<String> {
     cluster.running().into_iter().map(|number| cluster.id(number)).collect()

@@ -12,9 +12,9 @@ use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::eviction::policy::Policy;
 use larder::store::keyspace::Backlog;
 
-use crate::migration_target::copy_slot;
-use crate::nodes::{Node, bootstrapped_table, commit, declare_dead, member, migrate, start_node};
-use crate::support::client::Client;
+use crate::in_process::migration_target::copy_slot;
+use crate::in_process::nodes::{Node, bootstrapped_table, commit, declare_dead, member, migrate, start_node};
+use support::client::Client;
 
 /// A node that follows slot tables as in production. The test migrates its slots.
 struct Process {

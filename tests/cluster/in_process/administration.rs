@@ -12,10 +12,12 @@ use serde_json::{Value, json};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use crate::nodes::{Node, bootstrapped_table, cluster, commit, id, member, migrate, set_target, start_node};
-use crate::support::client::Client;
-use crate::support::paths::LARDER;
-use crate::support::server::Server;
+use crate::in_process::nodes::{
+    Node, bootstrapped_table, cluster, commit, id, member, migrate, set_target, start_node,
+};
+use support::client::Client;
+use support::program::larder_path;
+use support::server::Server;
 
 /// Runs `larder cluster` with these arguments against `node`.
 fn larder(node: &Node, words: &[&str]) -> Output {
@@ -23,7 +25,7 @@ fn larder(node: &Node, words: &[&str]) -> Output {
 }
 
 fn larder_at(port: &str, words: &[&str]) -> Output {
-    let mut command = Command::new(LARDER);
+    let mut command = Command::new(larder_path());
     command.arg("cluster").args(words).args(["--host", "127.0.0.1", "--port", port]);
     command.output().expect("the program runs")
 }

@@ -20,8 +20,8 @@ use larder::peer::slots::pause::Pause;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 
-use crate::migration_target::hub;
-use crate::nodes::{bootstrapped_table, commit, member, migrate};
+use crate::in_process::migration_target::hub;
+use crate::in_process::nodes::{bootstrapped_table, commit, member, migrate};
 
 const CLIENTS: usize = 100_000;
 /// Time limit for all notices, in virtual time.

@@ -4,7 +4,7 @@ use larder::config::Config;
 use larder::resp::args::OwnedArgs;
 use larder::store::transfer::digest::SlotChecksum;
 
-use crate::support::embedded::EmbeddedServer;
+use support::embedded::EmbeddedServer;
 
 const ELEMENTS: usize = 10_000;
 

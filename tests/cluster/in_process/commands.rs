@@ -6,12 +6,12 @@ use larder::cluster::slot_table::SlotTable;
 use larder::hub::cluster::{AdminRequest, NodeState, PeerConnectionStatus, PeerStatus};
 use std::sync::Arc;
 
-use crate::nodes::{
+use crate::in_process::nodes::{
     Node, add_replica, bootstrapped_table, cluster, declare_dead, id, member, migrate, set_target, start_node,
 };
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::Server;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::Server;
 
 fn key_of(node: &Node, table: &SlotTable) -> String {
     let mine =

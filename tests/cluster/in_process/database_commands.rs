@@ -9,11 +9,11 @@ use larder::base::slot::Slot;
 use larder::cluster::slot_set::SlotSet;
 use larder::hub::tracking::SlotLoss;
 
-use crate::nodes::{Node, bootstrapped_table, member, start_node_with_gateway};
-use crate::support::client::Client;
-use crate::support::embedded::EmbeddedServer;
-use crate::support::frame::Frame;
-use crate::support::server::wait_until;
+use crate::in_process::nodes::{Node, bootstrapped_table, member, start_node_with_gateway};
+use support::client::Client;
+use support::embedded::EmbeddedServer;
+use support::frame::Frame;
+use support::server::wait_until;
 
 /// A node that serves all slots, and its gateway.
 struct Owner {

@@ -10,9 +10,9 @@ use larder::cluster::slot_table::SlotTable;
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
 
-use crate::nodes::{bootstrapped_table, id, member};
-use crate::support::compression;
-use crate::support::embedded::EmbeddedServer;
+use crate::in_process::nodes::{bootstrapped_table, id, member};
+use support::compression;
+use support::embedded::EmbeddedServer;
 
 const LIMIT_BYTES: u64 = 8 << 20;
 const VALUE: [u8; 2000] = [b'v'; 2000];

@@ -13,8 +13,8 @@ use larder::store::transfer::digest::SlotChecksum;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use crate::replicas::{LIMIT, Pair, eventually, run};
-use crate::support::embedded::EmbeddedServer;
+use crate::in_process::replicas::{LIMIT, Pair, eventually, run};
+use support::embedded::EmbeddedServer;
 
 /// Keys or elements that one command of a test writes.
 const BATCH: usize = 1_000;

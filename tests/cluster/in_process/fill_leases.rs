@@ -8,8 +8,8 @@ use larder::cluster::slot_table::TableChange;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::observe::fill_leases::{ConnectionId, FillLeaseTerms, Grant, Period};
 
-use crate::migration_target::hub;
-use crate::nodes::{bootstrapped_table, commit, member, migrate};
+use crate::in_process::migration_target::hub;
+use crate::in_process::nodes::{bootstrapped_table, commit, member, migrate};
 
 #[test]
 fn a_slot_that_moves_away_and_back_has_no_fill_leases() {

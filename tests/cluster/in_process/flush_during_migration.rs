@@ -5,8 +5,8 @@ use larder::base::slot::slot_of;
 use larder::cluster::slot_set::SlotSet;
 use std::sync::atomic::Ordering;
 
-use crate::nodes::{Node, cluster};
-use crate::support::server::wait_until;
+use crate::in_process::nodes::{Node, cluster};
+use support::server::wait_until;
 
 /// Ways to flush: commands to send before, and the command that must then wait. `@` stands for a key of the
 /// node.

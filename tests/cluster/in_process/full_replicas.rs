@@ -8,8 +8,8 @@ use larder::hub::Hub;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::eviction::policy::Policy;
 
-use crate::migration_target::hub;
-use crate::nodes::{add_replica, bootstrapped_table, commit, declare_dead, id, member};
+use crate::in_process::migration_target::hub;
+use crate::in_process::nodes::{add_replica, bootstrapped_table, commit, declare_dead, id, member};
 
 const LIMIT_BYTES: u64 = 8 << 20;
 /// The documented waits: while all nodes serve, and while one is missing.

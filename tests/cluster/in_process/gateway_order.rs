@@ -17,10 +17,12 @@ use std::task::Context;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::nodes::{Node, bootstrapped_table, declare_dead, id, member, migrate, start_node_with_gateway};
-use crate::support::client::{Client, encode};
-use crate::support::frame::Frame;
-use crate::support::server::wait_until;
+use crate::in_process::nodes::{
+    Node, bootstrapped_table, declare_dead, id, member, migrate, start_node_with_gateway,
+};
+use support::client::{Client, encode};
+use support::frame::Frame;
+use support::server::wait_until;
 
 /// How long a fake node delays a reply while the test checks that nothing else happens.
 const QUIET: Duration = Duration::from_millis(200);
@@ -458,7 +460,7 @@ fn link_to(node: &Node) -> TcpStream {
 /// The gateway would report a closed link as a write with an unknown result.
 #[test]
 fn a_command_that_is_blocked_on_a_link_is_refused_when_the_lease_expires() {
-    let (nodes, _) = crate::nodes::cluster(1);
+    let (nodes, _) = crate::in_process::nodes::cluster(1);
     let hub = &nodes[0].hub;
     let mut link = link_to(&nodes[0]);
     link.write_all(&encode(&["BLPOP", "jobs", "0"])).expect("a request");
@@ -477,7 +479,7 @@ fn a_command_that_is_blocked_on_a_link_is_refused_when_the_lease_expires() {
 
 #[test]
 fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
-    let (nodes, table) = crate::nodes::cluster(2);
+    let (nodes, table) = crate::in_process::nodes::cluster(2);
     let of_first =
         |key: &String| table.owner(slot_of(key.as_bytes()).number()).map(|owner| owner.id) == Some(id(0));
     let mut keys = (0..).map(|number| format!("k{number}")).filter(of_first);

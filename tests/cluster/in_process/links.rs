@@ -17,7 +17,7 @@ use larder::peer::transport::pool::{ConnectionPool, Identity, RequestHandler};
 use larder::peer::transport::threads::NodeThreads;
 use tokio::sync::{mpsc, watch};
 
-use crate::nodes::id;
+use crate::in_process::nodes::id;
 
 /// Accepts only links.
 #[derive(Default)]

@@ -7,8 +7,8 @@ use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_table::TableChange;
 use larder::peer::slots::ownership::SlotOwnership;
 
-use crate::nodes;
-use crate::replicas::{Pair, eventually, run};
+use crate::in_process::nodes;
+use crate::in_process::replicas::{Pair, eventually, run};
 
 #[test]
 fn an_owner_without_its_copy_gives_the_slots_back() {

@@ -23,8 +23,8 @@ use larder::store::transfer::export::SlotExport;
 use larder::store::transfer::send_buffer::SendBuffer;
 use tokio::runtime::Builder;
 
-use crate::nodes::{bootstrapped_table, commit, member, migrate};
-use crate::support::compression;
+use crate::in_process::nodes::{bootstrapped_table, commit, member, migrate};
+use support::compression;
 
 const NOW_MS: u64 = 1_790_000_000_000;
 /// More keys than the target applies without yielding.

@@ -21,9 +21,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use crate::support::client::Client;
-use crate::support::compression;
-use crate::support::server::reserve_port;
+use support::client::Client;
+use support::compression;
+use support::server::reserve_port;
 
 /// Attempts to start a server: another process may take the port first.
 const STARTS_TRIED: usize = 5;

@@ -3,11 +3,11 @@
 
 use std::process::Command;
 
-use crate::nodes::{Node, cluster};
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool;
+use crate::in_process::nodes::{Node, cluster};
+use support::client::Client;
+use support::frame::Frame;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool;
 
 /// A redis-server in cluster mode that owns all slots.
 fn redis() -> Option<Server> {

@@ -7,8 +7,8 @@ use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::transfer::slots::SlotRole;
 use std::sync::Arc;
 
-use crate::nodes::{Node, add_replica, cluster, id};
-use crate::support::frame::Frame;
+use crate::in_process::nodes::{Node, add_replica, cluster, id};
+use support::frame::Frame;
 
 /// Nodes of a cluster in which the second one is a replica in sync of all slots of the first.
 fn replicated_cluster() -> (Vec<Node>, SlotTable) {

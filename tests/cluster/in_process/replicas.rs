@@ -40,11 +40,11 @@ use larder::store::shard_set::ShardSet;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-use crate::migration_target::copy_slot;
-use crate::nodes;
-use crate::support::compression;
-use crate::support::documents::noise;
-use crate::support::server::{reserve_port, wait_until};
+use crate::in_process::migration_target::copy_slot;
+use crate::in_process::nodes;
+use support::compression;
+use support::documents::noise;
+use support::server::{reserve_port, wait_until};
 
 pub const LIMIT: Duration = Duration::from_secs(30);
 

@@ -1,9 +1,7 @@
 //! Replies of a node according to its slot table: redirections, keys in different slots, an expired lease, a
 //! paused slot. The test writes the table; there is no network.
 
-use crate::nodes::{bootstrapped_table, declare_dead, migrate};
-use crate::support::compression;
-use crate::support::embedded::client_of;
+use crate::in_process::nodes::{bootstrapped_table, declare_dead, migrate};
 use larder::app;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{NodeId, NodeProcess};
@@ -28,6 +26,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
+use support::compression;
+use support::embedded::client_of;
 
 /// Longest wait for another thread.
 const LIMIT: Duration = Duration::from_secs(30);

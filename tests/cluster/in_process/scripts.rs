@@ -6,8 +6,8 @@ use larder::cluster::slot_table::SlotTable;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::nodes::{self, Node, cluster};
-use crate::support::server::wait_until;
+use crate::in_process::nodes::{self, Node, cluster};
+use support::server::wait_until;
 
 /// Longest wait for any condition.
 const LIMIT: Duration = Duration::from_secs(30);

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::history::{self, NEVER, Observation};
-use crate::probe::{Request, key};
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
-use crate::support::namespaces::{self, Network};
-use crate::support::server::SetOnDrop;
-use crate::{assert_linearizable, flags, say};
+use crate::partitions::history::{self, NEVER, Observation};
+use crate::partitions::probe::{Request, key};
+use crate::partitions::{assert_linearizable, flags, say};
+use support::client::Client;
+use support::cluster::Cluster;
+use support::frame::Frame;
+use support::namespaces::{self, Network};
+use support::server::SetOnDrop;
 
 const GATEWAY_PORT: u16 = 6380;
 const NODES: usize = 3;

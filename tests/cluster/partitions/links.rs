@@ -10,13 +10,13 @@ use larder::cluster::health::HealthStatus;
 use larder::hub::events::EventKind;
 use larder::hub::overview::model::Overview;
 
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, PATIENT_TIMEOUT_MS, PEER_PORT};
-use crate::support::frame::Frame;
-use crate::support::namespaces::{self, Network};
-use crate::support::overview::overview;
-use crate::support::{http, tool};
-use crate::{flags, number, say, serve_all};
+use crate::partitions::{flags, number, say, serve_all};
+use support::client::Client;
+use support::cluster::{Cluster, PATIENT_TIMEOUT_MS, PEER_PORT};
+use support::frame::Frame;
+use support::namespaces::{self, Network};
+use support::overview::overview;
+use support::{http, tool};
 
 const GATEWAY_PORT: u16 = 6380;
 const ALL: [usize; 3] = [0, 1, 2];

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
-use crate::support::namespaces::Network;
+use support::client::Client;
+use support::cluster::Cluster;
+use support::frame::Frame;
+use support::namespaces::Network;
 
 /// Number of locks that all clients want.
 const LOCKS: usize = 1_000;
@@ -115,7 +115,7 @@ impl LockClients {
 /// Whether the node grants the lock; `None` if the connection failed.
 fn take(client: &mut Client, lock: usize) -> Option<bool> {
     let words = ["SET", &format!("lock:{lock}"), "mine", "NX", "PX", &LIFETIME.as_millis().to_string()];
-    client.try_send_raw(&crate::support::client::encode(&words)).ok()?;
+    client.try_send_raw(&support::client::encode(&words)).ok()?;
     Some(client.try_receive().ok()? == Frame::Simple("OK".to_owned()))
 }
 

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::history::{NEVER, Observation};
-use crate::support::client::{self, Client};
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
-use crate::support::namespaces::Network;
+use crate::partitions::history::{NEVER, Observation};
+use support::client::{self, Client};
+use support::cluster::Cluster;
+use support::frame::Frame;
+use support::namespaces::Network;
 
 /// Number of keys. Each of five nodes owns some of them.
 pub const KEYS: usize = 24;

@@ -5,7 +5,7 @@
 //! smaller one in every run.
 //!
 //! ```text
-//! LARDER_TEST_CROWD=30 cargo test -p larder-system-tests --test partitions -- --ignored --nocapture scale
+//! LARDER_TEST_CROWD=30 cargo test -p larder-system-tests --test system -- --ignored --nocapture scale
 //! ```
 
 use std::env;
@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Cluster;
-use crate::support::namespaces::{self, Network};
-use crate::support::nightly::assert_within;
-use crate::{flags, number, say};
+use crate::partitions::{flags, number, say};
+use support::cluster::Cluster;
+use support::namespaces::{self, Network};
+use support::nightly::assert_within;
 
 /// Number of processes by default.
 const PROCESSES: usize = 30;

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use larder::base::rng::Rng;
 
-use crate::locks::{self, LockClients};
-use crate::probe::Watch;
-use crate::support::cluster::Cluster;
-use crate::support::namespaces::{self, Network};
-use crate::support::{nightly, tool};
-use crate::{duration_from_env, flags, history, say};
+use crate::partitions::locks::{self, LockClients};
+use crate::partitions::probe::Watch;
+use crate::partitions::{duration_from_env, flags, history, say};
+use support::cluster::Cluster;
+use support::namespaces::{self, Network};
+use support::{nightly, tool};
 
 /// Longest fault. A node is replaced after about 2.3 s.
 const FAULT_MAX_MS: u64 = 8_000;

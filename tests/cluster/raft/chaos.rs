@@ -16,7 +16,7 @@ use larder::cluster::slot_table::TableChange;
 use larder::raft::{Consensus, RaftStorage};
 use tokio::time::Instant;
 
-use crate::network::{Net, TIMEOUT, converge, id, member, run, table};
+use crate::raft::network::{Net, TIMEOUT, converge, id, member, run, table};
 
 /// Number of nodes. Three vote at a time.
 const NODES: u8 = 5;

@@ -7,7 +7,7 @@ use larder::cluster::id::NodeId;
 use larder::raft::{Consensus, RaftStorage};
 use tokio::time::sleep;
 
-use crate::network::{Net, converge, id, member, run};
+use crate::raft::network::{Net, converge, id, member, run};
 
 /// Enough seeds for each of two voters to win an election.
 const SEEDS: u64 = 12;

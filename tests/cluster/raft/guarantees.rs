@@ -9,7 +9,7 @@ use larder::cluster::slot_table::{ChangeError, MembershipState, TableChange};
 use larder::raft::{ConfirmError, ProposeError, RaftStorage};
 use tokio::time::Instant;
 
-use crate::network::{Net, TIMEOUT, converge, id, member, run, table, until};
+use crate::raft::network::{Net, TIMEOUT, converge, id, member, run, table, until};
 
 fn stand(number: u8, standing: MembershipState) -> TableChange {
     TableChange::SetMemberState { id: id(number), incarnation: 1, state: standing }

@@ -12,7 +12,7 @@ use larder::raft::{RaftStorage, STATE_FILE, WriteMode, node_identity};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::network::{Net, TIMEOUT, converge, member, run, table, until};
+use crate::raft::network::{Net, TIMEOUT, converge, member, run, table, until};
 
 /// The most that settings take in the leader's log.
 const SETTINGS_LOG_BYTES: usize = RAFT_SNAPSHOT_BYTES + RAFT_ENTRY_MAX_BYTES;

@@ -9,7 +9,7 @@ use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::slot_table::{ChangeError, TableChange};
 use larder::raft::{RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity};
 
-use crate::network::{Net, TIMEOUT, converge, member, run, table, until};
+use crate::raft::network::{Net, TIMEOUT, converge, member, run, table, until};
 
 fn open(dir: &Path, seed: u64) -> Result<RaftStorage, String> {
     open_as(FormatLevels::default(), dir, seed)

@@ -8,7 +8,7 @@ use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::cluster::voters::VoterCandidate;
 use larder::raft::{Consensus, ConsensusError, RaftStorage, ReconfigureOutcome};
 
-use crate::network::{Net, TIMEOUT, converge, id, member, run, table, until};
+use crate::raft::network::{Net, TIMEOUT, converge, id, member, run, table, until};
 
 fn ids(numbers: &[u8]) -> Vec<NodeId> {
     numbers.iter().map(|number| id(*number)).collect()

@@ -39,9 +39,9 @@ use tokio::runtime::Handle;
 use turmoil::Sim;
 
 use crate::STEP_MS;
-use crate::compression;
 use crate::gateway::connection::{Connection, Gateway};
 use crate::network::SimNet;
+use support::compression;
 
 /// The peer port of all nodes.
 const PEER_PORT: u16 = 17_000;

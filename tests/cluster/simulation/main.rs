@@ -36,18 +36,12 @@ mod caching;
 mod checks;
 mod clients;
 mod clock_steps;
-#[expect(dead_code, reason = "the other harnesses use the rest")]
-#[path = "../../support/compression.rs"]
-mod compression;
 mod current_copies;
 mod databases;
 mod drain;
 mod duplicate_nodes;
 mod failover;
 mod faults;
-#[expect(dead_code, reason = "the other harnesses use the rest")]
-#[path = "../../support/frame.rs"]
-mod frame;
 mod gateway;
 mod host;
 mod isolation;
@@ -81,6 +75,7 @@ use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
 use larder::cluster::slot_table::TableVersion;
 use libtest_mimic::{Arguments, Failed, Trial};
+use support::compression;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;

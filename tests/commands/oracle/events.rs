@@ -4,15 +4,15 @@
 use super::families::{self, Family};
 use super::generator::CommandGenerator;
 use super::{SEQUENCE, UNSORTABLE, print_command, setting};
-use crate::support::embedded::EmbeddedServer;
-use crate::support::frame::Frame;
-use crate::support::line;
-use crate::support::nightly;
-use crate::support::server::Server;
 use larder::config::Config;
 use larder::config::choices::KeyspaceEvents;
 use larder::resp::args::OwnedArgs;
 use std::sync::{Arc, Mutex, PoisonError};
+use support::embedded::EmbeddedServer;
+use support::frame::Frame;
+use support::line;
+use support::nightly;
+use support::server::Server;
 
 /// Commands per family, unless `LARDER_TEST_COMMANDS` is set.
 const COMMANDS: u64 = 4000;

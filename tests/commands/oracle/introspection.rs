@@ -2,10 +2,7 @@
 //!
 //! Every exception states its reason. An unnecessary exception fails the test.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::server::Server;
-use crate::table::report;
+use crate::commands::table::report;
 use larder::command::core::keys;
 use larder::command::core::registry;
 use larder::command::core::spec::arg::{Arg, ArgType};
@@ -15,6 +12,9 @@ use larder::command::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAME
 use larder::command::families;
 use larder::resp::args::OwnedArgs;
 use std::collections::BTreeSet;
+use support::client::Client;
+use support::frame::Frame;
+use support::server::Server;
 
 /// Known differences from Redis: the command, the field and the reason.
 const DIFFERENCES_FROM_REDIS: &[(&str, &str, &str)] = &[

@@ -14,16 +14,16 @@ mod families;
 mod generator;
 mod introspection;
 mod scripts;
-use crate::support::client::Client;
-use crate::support::compression;
-use crate::support::frame::Frame;
-use crate::support::line;
-use crate::support::nightly;
-use crate::support::server::Server;
 use families::Family;
 use generator::CommandGenerator;
 use std::collections::VecDeque;
 use std::env;
+use support::client::Client;
+use support::compression;
+use support::frame::Frame;
+use support::line;
+use support::nightly;
+use support::server::Server;
 
 /// Commands per family and protocol, unless `LARDER_TEST_COMMANDS` is set.
 const COMMANDS: u64 = 4_000;

@@ -1,11 +1,11 @@
 //! Compares the Lua libraries and functions with redis-server: the same expressions must have the same
 //! results, and the same commands the same replies, including error texts.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::nightly;
-use crate::support::server::Server;
 use larder::base::rng::Rng;
+use support::client::Client;
+use support::frame::Frame;
+use support::nightly;
+use support::server::Server;
 
 /// Expressions that use the libraries, one per line.
 const EXPRESSIONS: &str = include_str!("expressions.txt");

@@ -1,10 +1,10 @@
 //! `docker compose up` starts a working cluster without further steps.
 
 use super::nodes::{addresses, form_one_cluster};
-use super::support::docker::{Container, Project, with_engine};
-use super::support::nightly::assert_within;
 use std::process::Command;
 use std::time::Duration;
+use support::docker::{Container, Project, with_engine};
+use support::nightly::assert_within;
 
 /// Longest time between the start of the last container and a healthy cluster.
 const GOAL: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ fn form(project: &Project<'_>) -> Duration {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn five_containers_form_a_cluster_within_three_seconds() {
-    with_engine("bootstrap::five_containers_form_a_cluster_within_three_seconds", |engine| {
+    with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         assert_within("five containers form one cluster after the last was started", form(&project), GOAL);
 

@@ -2,10 +2,10 @@
 //! and SRV records, to which Docker's own server forwards unknown names.
 
 use super::nodes::form_one_cluster;
-use super::support::docker::{Engine, IMAGE, PORT, with_engine};
-use super::support::tool;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::thread;
+use support::docker::{Engine, IMAGE, PORT, with_engine};
+use support::tool;
 
 /// The addresses of the network: its gateway, where the test runs, and the containers.
 const SUBNET: &str = "10.231.7.0/24";
@@ -133,7 +133,7 @@ impl Drop for Net<'_> {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_aaaa_and_srv_records_are_resolved() {
-    with_engine("dns::a_aaaa_and_srv_records_are_resolved", |engine| {
+    with_engine(|engine| {
         if !engine.is_own() {
             let reason = "port 53 is available only with a Docker engine that the test starts";
             return tool::skip(reason, "stop the running engine, and run the tests as root");

@@ -2,13 +2,13 @@
 //! reach. Clients inside get the addresses of the containers.
 
 use super::nodes::{addresses, ask, form_one_cluster};
-use super::support::docker::{PORT, Project, with_engine};
-use super::support::frame::Frame;
-use super::support::tool;
-use crate::support::paths::LARDER;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
+use support::docker::{PORT, Project, with_engine};
+use support::frame::Frame;
+use support::program::larder_path;
+use support::tool;
 
 /// The addresses where the example publishes its nodes.
 const PUBLISHED: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
@@ -52,7 +52,7 @@ fn named(address: SocketAddr) -> [BTreeSet<String>; 4] {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn external_clients_get_reachable_addresses() {
-    with_engine("external_clients::external_clients_get_reachable_addresses", |engine| {
+    with_engine(|engine| {
         let project = Project::new(engine, "docker/external.yml", &[]);
         project.compose(&["up", "-d"]);
         let inside = addresses(&project);
@@ -87,7 +87,7 @@ fn external_clients_get_reachable_addresses() {
                 assert_eq!(cli(&["GET", &key]).trim_end(), value);
             }
         }
-        let mut status = Command::new(LARDER);
+        let mut status = Command::new(larder_path());
         let status = tool::run(status.args(["cluster", "status", "--port", "7002"]), b"").all();
         assert!(PUBLISHED.iter().all(|address| status.contains(address)), "{status}");
         assert_eq!(status.matches(" up ").count(), 3, "{status}");

@@ -2,14 +2,14 @@
 //! its share at any address.
 
 use super::nodes::{addresses, ask, form_one_cluster, info};
-use super::support::client::encode;
-use super::support::docker::{Container, IMAGE, PORT, Project, with_engine};
-use super::support::frame::Frame;
 use std::collections::BTreeMap;
 use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
+use support::client::encode;
+use support::docker::{Container, IMAGE, PORT, Project, with_engine};
+use support::frame::Frame;
 
 /// Number of nodes in each cluster.
 const NODES: usize = 5;
@@ -57,7 +57,7 @@ impl OpenConnection {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_killed_container_is_replaced() {
-    with_engine("faults::a_killed_container_is_replaced", |engine| {
+    with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         project.scale(NODES);
         let all = addresses(&project);
@@ -84,7 +84,7 @@ fn a_killed_container_is_replaced() {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_resumed_container_returns_no_stale_data() {
-    with_engine("faults::a_resumed_container_returns_no_stale_data", |engine| {
+    with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         project.scale(NODES);
         let all = addresses(&project);
@@ -170,7 +170,7 @@ fn owners(nodes: &[SocketAddr]) -> BTreeMap<usize, usize> {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn two_of_five_isolated_nodes_stop_serving_and_return() {
-    with_engine("faults::two_of_five_isolated_nodes_stop_serving_and_return", |engine| {
+    with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         project.scale(NODES);
         let all = addresses(&project);

@@ -1,9 +1,9 @@
 //! The image: its content, user, shutdown and use of the machine's resources.
 
 use super::nodes::ask;
-use super::support::docker::{Engine, IMAGE, with_engine};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
+use support::docker::{Engine, IMAGE, with_engine};
 
 /// Largest size of the image in bytes. The program of the tests is a third larger than that of a release.
 const IMAGE_BYTES_MAX: u64 = BUSYBOX_BYTES + 42_000_000;
@@ -53,7 +53,7 @@ impl Drop for IsolatedContainer<'_> {
 
 #[test]
 fn the_image_is_small_and_behaves() {
-    with_engine("image::the_image_is_small_and_behaves", |engine| {
+    with_engine(|engine| {
         let bytes: u64 =
             engine.docker(&["image", "inspect", "--format", "{{.Size}}", IMAGE]).parse().expect("a size");
         println!("measured: the image has {bytes} bytes");

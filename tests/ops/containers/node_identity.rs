@@ -1,9 +1,9 @@
 //! A container that restarts with its data directory is the same node, at any address.
 
 use super::nodes::{ask, form_one_cluster, info};
-use super::support::docker::{Engine, IMAGE, with_engine};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use support::docker::{Engine, IMAGE, with_engine};
 
 /// Number of nodes in the cluster.
 const NODES: usize = 3;
@@ -91,7 +91,7 @@ impl Drop for PersistentNodes<'_> {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_restarted_container_keeps_its_node_id() {
-    with_engine("node_identity::a_restarted_container_keeps_its_node_id", |engine| {
+    with_engine(|engine| {
         let mut persistent_nodes = PersistentNodes::new(engine);
         for node in 0..NODES {
             persistent_nodes.start(node);

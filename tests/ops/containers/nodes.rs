@@ -1,12 +1,12 @@
 //! Queries to nodes in containers. Each has a short timeout, so that a suspended or isolated node does not
 //! delay the others.
 
-use super::support::client::encode;
-use super::support::docker::{Container, Project};
-use super::support::frame::Frame;
 use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+use support::client::encode;
+use support::docker::{Container, Project};
+use support::frame::Frame;
 
 /// Longest wait for one reply.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);

@@ -1,12 +1,12 @@
 //! The commands of docs/guides/compose.md, unchanged and in order.
 
-use super::support::cluster::PATIENT_TIMEOUT_MS;
-use super::support::docker::{Engine, IMAGE, build_options, compose_program, with_engine};
-use super::support::pages;
-use super::support::paths::in_repository;
-use super::support::tool::{self, Finished};
 use std::process::Command;
 use std::time::Duration;
+use support::cluster::PATIENT_TIMEOUT_MS;
+use support::docker::{Engine, IMAGE, build_options, compose_program, with_engine};
+use support::pages;
+use support::paths::in_repository;
+use support::tool::{self, Finished};
 
 /// Longest run of a block. One of them replaces three containers, which takes minutes on a busy machine.
 const BLOCK_LIMIT: Duration = Duration::from_secs(420);
@@ -34,7 +34,7 @@ fn its_commands_work() {
     if !tool::is_installed("redis-cli", &["--version"]) || !tool::is_installed("haproxy", &["-v"]) {
         return;
     }
-    with_engine("readme::its_commands_work", |engine| {
+    with_engine(|engine| {
         let made = run(engine, &format!("tests/ops/containers/haproxy-image {HAPROXY_IMAGE}"));
         assert!(made.status.success(), "{}", made.all());
         let page = pages::read("docs/guides/compose.md");

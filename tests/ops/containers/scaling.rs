@@ -1,16 +1,16 @@
 //! The number of nodes changes while clients work, without any error for them.
 
-use super::callers::python;
-use super::load::Load;
 use super::nodes::{addresses, ask, form_one_cluster};
-use super::support::docker::{Project, with_engine};
-use super::support::frame::Frame;
-use super::support::paths::in_repository;
-use super::support::tool;
+use crate::clients::callers::python;
+use crate::clients::load::Load;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Instant;
+use support::docker::{Project, with_engine};
+use support::frame::Frame;
+use support::paths::in_repository;
+use support::tool;
 
 /// Number of keys that the client writes, one for each slot.
 const KEYS: i64 = 16_384;
@@ -55,7 +55,7 @@ fn clients_see_no_error_during_scaling() {
     if !tool::is_installed(&python, &["-c", "import redis"]) {
         return;
     }
-    with_engine("scaling::clients_see_no_error_during_scaling", |engine| {
+    with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         scale(&project, 5);
         let mut command = Command::new(&python);

@@ -1,18 +1,18 @@
 //! `docker/upgrade` replaces all nodes one by one. It loses no key, and stops if keys will not fit.
 
-use super::callers::under_load;
 use super::nodes::{addresses, ask, form_one_cluster};
-use super::support::cluster::{ClusterClient, PATIENT_TIMEOUT_MS};
-use super::support::docker::{Engine, IMAGE, Project, with_engine};
-use super::support::pages;
-use super::support::paths::in_repository;
-use super::support::server::steady;
-use super::support::tool::{self, Finished};
-use crate::support::documents::noise;
+use crate::clients::callers::under_load;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use support::cluster::{ClusterClient, PATIENT_TIMEOUT_MS};
+use support::docker::{Engine, IMAGE, Project, with_engine};
+use support::documents::noise;
+use support::pages;
+use support::paths::in_repository;
+use support::server::steady;
+use support::tool::{self, Finished};
 
 /// Longest upgrade. Each new node waits for `cluster-join-delay`.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(300);
@@ -59,7 +59,7 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn an_upgrade_without_replicas_keeps_all_keys_or_stops() {
-    with_engine("upgrade::an_upgrade_without_replicas_keeps_all_keys_or_stops", |engine| {
+    with_engine(|engine| {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("compose.yml");
         let project = full_cluster(engine, &file, 0);
@@ -84,7 +84,7 @@ fn an_upgrade_without_replicas_keeps_all_keys_or_stops() {
 
 #[test]
 fn an_upgrade_of_full_nodes_keeps_their_keys() {
-    with_engine("upgrade::an_upgrade_of_full_nodes_keeps_their_keys", |engine| {
+    with_engine(|engine| {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("compose.yml");
         let project = full_cluster(engine, &file, 1);

@@ -3,10 +3,6 @@
 //! These tests need `helm`, and one of them the schemas in the Python package kubernetes-validate. `.ci/run` installs
 //! both. The script `run` beside this file tests the chart on a real Kubernetes.
 
-use crate::support::deployed::{self, list, string};
-use crate::support::pages;
-use crate::support::paths::LARDER;
-use crate::support::tool::{self, Finished};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -14,6 +10,10 @@ use std::env;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use support::deployed::{self, list, string};
+use support::pages;
+use support::program::larder_path;
+use support::tool::{self, Finished};
 
 const GUIDE: &str = "docs/guides/kubernetes.md";
 /// Supported Kubernetes releases: the oldest one, and a recent one.
@@ -111,7 +111,7 @@ impl Release {
     /// The parameters that the program prints with this environment. Each mounted Secret is a copy of `secrets`.
     #[track_caller]
     fn parameters(&self, secrets: &Path) -> BTreeMap<String, String> {
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         command.arg("--print-config").env_clear();
         let mounts = list(self.container(), "/volumeMounts");
         for (name, value) in self.environment() {

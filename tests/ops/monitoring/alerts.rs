@@ -2,11 +2,6 @@
 //! seconds instead of minutes.
 
 use super::prometheus::{self, METRICS_PORT, Prometheus};
-use super::support::client::{Client, encode};
-use super::support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
-use super::support::namespaces::{self, Network};
-use super::support::{http, tool};
-use crate::support::documents::noise;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
@@ -14,6 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use support::client::{Client, encode};
+use support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
+use support::documents::noise;
+use support::namespaces::{self, Network};
+use support::{http, tool};
 use tempfile::TempDir;
 
 /// The gateway port of all nodes.

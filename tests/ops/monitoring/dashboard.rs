@@ -3,10 +3,10 @@
 
 use super::alerts::{ALONE, Load, flags, ips};
 use super::prometheus::{self, JOB, Prometheus};
-use super::support::cluster::Cluster;
-use super::support::deployed::{self, list, string};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use support::cluster::Cluster;
+use support::deployed::{self, list, string};
 
 const DASHBOARD: &str = "grafana/dashboards/larder.json";
 /// Number of columns in Grafana's grid.

@@ -5,11 +5,11 @@
 //! the network of one of the cluster's containers and uses Docker's name server.
 
 use super::prometheus::{self, Prometheus};
-use super::support::docker::{Container, Engine, IMAGE, Project, with_engine};
-use super::support::{deployed, tool};
 use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
+use support::docker::{Container, Engine, IMAGE, Project, with_engine};
+use support::{deployed, tool};
 use tempfile::TempDir;
 
 /// Docker's name server, as every container sees it.
@@ -46,7 +46,7 @@ fn containers_are_discovered_and_failures_raise_an_alert() {
     if !prometheus::is_installed() || !tool::is_installed("nsenter", &["--version"]) {
         return;
     }
-    with_engine("discovery::containers_are_discovered_and_failures_raise_an_alert", |engine| {
+    with_engine(|engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         project.scale(3);
         let network = format!("{}_larder", project.name);

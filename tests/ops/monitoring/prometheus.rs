@@ -1,10 +1,6 @@
 //! A Prometheus process for one test, with its own address. It ends when the value is dropped. A failed query
 //! fails the test.
 
-use super::support::deployed;
-use super::support::http;
-use super::support::server::wait_until;
-use super::support::tool;
 use super::test_config;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -13,6 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+use support::deployed;
+use support::http;
+use support::server::wait_until;
+use support::tool;
 use tempfile::TempDir;
 
 /// The metrics port in docker/prometheus/prometheus.yml.

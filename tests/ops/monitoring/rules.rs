@@ -3,13 +3,13 @@
 
 use super::alerts::CAUSED;
 use super::prometheus;
-use super::support::deployed::{self, list, string};
-use super::support::tool;
-use crate::support::paths::{in_repository, repository};
 use larder::monitor::METRICS;
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::process::Command;
+use support::deployed::{self, list, string};
+use support::paths::{in_repository, repository};
+use support::tool;
 
 /// The unit tests for promtool.
 const UNIT_TESTS: &str = "tests/ops/monitoring/rules.test.yml";

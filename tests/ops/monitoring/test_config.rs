@@ -4,10 +4,10 @@
 //! - Scrapes and evaluations happen every half second instead of every 15 seconds.
 //! - Minutes in rules are seconds: in `for`, in `[5m]` and after `offset`. Thresholds are the same.
 
-use super::support::deployed;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
+use support::deployed;
 
 /// Interval of scrapes and of evaluations.
 const INTERVAL: &str = "500ms";

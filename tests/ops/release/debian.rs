@@ -1,12 +1,12 @@
 //! Hosts with a fresh Debian, each with its own systemd and its own address. They need root, and Debian's mirror.
 
-use super::super::support::docker::build_with;
-use super::super::support::namespaces::{self, Network};
-use super::super::support::server::wait_until;
-use super::super::support::tool::{self, Finished};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use support::docker::build_with;
+use support::namespaces::{self, Network};
+use support::server::wait_until;
+use support::tool::{self, Finished};
 
 /// The folder of a host that stands for the repository. Its `target/packages` has the packages.
 pub const REPOSITORY: &str = "/srv/larder";

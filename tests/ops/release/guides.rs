@@ -1,12 +1,12 @@
 //! The commands of docs/guides/install.md and systemd.md, in a Docker engine and on hosts with a fresh Debian.
 
-use super::super::support::docker::{IMAGE, build_options, build_with, static_program, with_engine};
-use super::super::support::namespaces::Network;
-use super::super::support::pages;
-use super::super::support::paths::in_repository;
-use super::super::support::server::wait_until;
 use super::debian::{self, Host, REPOSITORY};
 use super::{VERSION, assert_contains, bash, build_packages};
+use support::docker::{IMAGE, build_options, build_with, static_program, with_engine};
+use support::namespaces::Network;
+use support::pages;
+use support::paths::in_repository;
+use support::server::wait_until;
 
 const INSTALL: &str = "docs/guides/install.md";
 const SYSTEMD: &str = "docs/guides/systemd.md";
@@ -30,7 +30,7 @@ fn no_block_is_left_out() {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn the_container_keeps_its_keys() {
-    with_engine("release::guides::the_container_keeps_its_keys", |engine| {
+    with_engine(|engine| {
         let [start, remove, _, _, _] = blocks_of(INSTALL);
         let script = format!("{start}{remove}")
             .replace("docker/build", &format!("docker/build {}", build_options().join(" ")))

@@ -5,12 +5,12 @@
 mod debian;
 mod guides;
 
-use super::support::docker::{build_with, static_program, with_engine};
-use super::support::pages;
-use super::support::tool;
-use crate::support::paths::in_repository;
 use std::path::Path;
 use std::process::Command;
+use support::docker::{build_with, static_program, with_engine};
+use support::pages;
+use support::paths::in_repository;
+use support::tool;
 use tempfile::TempDir;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -130,7 +130,7 @@ fn a_release_needs_the_clean_commit_of_its_tag() {
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_release_has_all_its_files() {
-    with_engine("release::a_release_has_all_its_files", |engine| {
+    with_engine(|engine| {
         let repository = repository_with("Cargo.* LICENSE .cargo .github .gitignore docker docs src tests");
         let script = format!(
             "git tag v{VERSION}

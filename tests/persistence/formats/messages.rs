@@ -28,11 +28,11 @@ use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use support::frame::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-use super::variants::all_variants;
-use super::{block_on, check_messages, read_messages};
-use crate::support::frame::Frame;
+use crate::persistence::formats::variants::all_variants;
+use crate::persistence::formats::{block_on, check_messages, read_messages};
 
 const CLUSTER_NAME: &str = "samples";
 

@@ -7,7 +7,8 @@
 //! regenerates all its samples:
 //!
 //! ```text
-//! rm -r tests/persistence/formats/level-N && LARDER_TEST_WRITE_FORMATS=1 cargo test --test persistence formats::
+//! rm -r tests/persistence/formats/level-N
+//! LARDER_TEST_WRITE_FORMATS=1 cargo test --workspace --test integration --test system formats::
 //! ```
 //!
 //! ```text
@@ -24,48 +25,10 @@ mod released;
 mod transfers;
 mod variants;
 
-use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::fs;
+use std::path::Path;
 
-use larder::base::format::{FormatLevels, RELEASE_LEVEL};
-
-use crate::support::paths::in_repository;
-
-const WRITE_VARIABLE: &str = "LARDER_TEST_WRITE_FORMATS";
-const ADVICE: &str = "A format has changed. If no release tag has its level, delete the level's folder, and run these tests \
-    with LARDER_TEST_WRITE_FORMATS=1. Otherwise raise RELEASE_LEVEL; src/base/format.rs has the rules. If only a name in the \
-    code has changed, correct it in the sample's meaning, and leave its bytes alone.";
-
-/// The folder with the samples of a level, from the top of the repository.
-fn level_folder(level: u16) -> String {
-    format!("tests/persistence/formats/level-{level}")
-}
-
-/// The path of a sample at a level.
-fn sample_path(level: u16, name: &str) -> PathBuf {
-    in_repository(&level_folder(level)).join(name)
-}
-
-/// The paths of a sample at all levels that this release reads. The last one is that of its own level, which `write`
-/// creates on request if it is missing.
-fn frozen(name: &str, write: impl FnOnce(&Path)) -> Vec<PathBuf> {
-    let own = sample_path(RELEASE_LEVEL, name);
-    if !own.exists() {
-        assert!(
-            env::var_os(WRITE_VARIABLE).is_some(),
-            "{} is missing; add it with {WRITE_VARIABLE}=1",
-            own.display()
-        );
-        fs::create_dir_all(own.parent().expect("a parent")).expect("a folder");
-        write(&own);
-    }
-    let levels = FormatLevels::default();
-    // An earlier level lacks the formats that came after it.
-    (levels.oldest..=levels.newest)
-        .map(|level| sample_path(level, name))
-        .filter(|path| path.exists())
-        .collect()
-}
+use support::formats::{ADVICE, frozen};
 
 /// Compares messages with the file `messages/NAME.txt`. `written` are those of this program. `read` decodes one, and returns
 /// its meaning.

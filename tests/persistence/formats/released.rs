@@ -6,10 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use larder::base::format::{FormatLevels, RELEASE_LEVEL};
-
-use super::level_folder;
-use crate::support::paths::repository;
-use crate::support::tool;
+use support::formats::level_folder;
+use support::paths::repository;
+use support::tool;
 
 /// The output of git; `None` if it fails.
 fn git(repository: &Path, arguments: &[&str]) -> Option<Vec<u8>> {

@@ -12,10 +12,11 @@ use larder::store::transfer::export::SlotExport;
 use larder::store::transfer::incoming::IncomingSlots;
 use larder::store::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
 use larder::store::transfer::send_buffer::SendBuffer;
+use support::embedded::EmbeddedServer;
+use support::formats::ADVICE;
+use support::sample_data::{create_keys, describe_key, key_names};
 
-use super::{ADVICE, block_on, check_messages};
-use crate::support::embedded::EmbeddedServer;
-use crate::support::sample_data::{create_keys, describe_key, key_names};
+use crate::persistence::formats::{block_on, check_messages};
 
 fn new_server() -> EmbeddedServer {
     EmbeddedServer::with_manual_clock(Config { shards: 1, ..Config::default() })

@@ -9,8 +9,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use serde::Deserialize;
 use serde::de::value::Error;
-use serde::de::{DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess};
-use serde::de::{VariantAccess, Visitor};
+use serde::de::{
+    DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor,
+};
 
 /// Values that cover all variants within `T`.
 pub fn all_variants<T: Deserialize<'static>>() -> Vec<T> {

@@ -2,16 +2,16 @@
 //!
 //! The files beside this one check the examples of each language, and print `ok`.
 
-use crate::support::cluster::Cluster;
-use crate::support::pages::{blocks, read};
-use crate::support::paths::in_repository;
-use crate::support::server::Server;
-use crate::support::tool;
 use std::env;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use support::cluster::Cluster;
+use support::pages::{blocks, read};
+use support::paths::in_repository;
+use support::server::Server;
+use support::tool;
 
 pub const PAGE: &str = "docs/guides/caching.md";
 const GATEWAY_PORT: u16 = 6380;

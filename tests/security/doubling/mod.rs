@@ -10,13 +10,13 @@ use std::fs;
 
 use larder::command::core::registry::Command;
 use larder::command::families;
+use support::client::{Client, encode};
+use support::program::larder_path;
+use support::server::Server;
+use support::tool;
 use tempfile::TempDir;
 
-use crate::support::client::{Client, encode};
-use crate::support::paths::LARDER;
-use crate::support::server::Server;
-use crate::support::tool;
-use requests::{Case, Keys};
+use crate::security::doubling::requests::{Case, Keys};
 
 /// The smaller input. Collections of this size have left their compact encodings, whose cost is bounded.
 const SIZE: usize = 260;
@@ -67,7 +67,7 @@ impl Counter {
              --zero-before=larder_command::admin::server::time --dump-before=larder_command::admin::server::lolwut",
             dir.path().display()
         );
-        let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", LARDER);
+        let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", larder_path());
         let path = dir.path().join("larder");
         tool::write_script(&path, &script);
         let flags = "--threads 1 --shards 1 --slowlog-log-slower-than -1 --maxmemory 0 --hash-max-listpack-entries 128 \

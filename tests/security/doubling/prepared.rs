@@ -1,9 +1,10 @@
 //! Requests that the command table cannot generate: payloads, loaded scripts, transactions and long patterns.
 
-use crate::support::client::Client;
-use crate::support::frame::Frame;
+use support::client::Client;
+use support::frame::Frame;
 
 type Request = Vec<Vec<u8>>;
+
 /// Prepares the server, and returns the requests for an input of some size.
 type Prepare = Box<dyn Fn(&mut Client, usize) -> Vec<Request>>;
 

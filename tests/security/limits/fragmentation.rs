@@ -3,9 +3,10 @@
 
 use std::thread;
 
-use super::{CODE_MAX_BYTES, MEGABYTE, peak_bytes, status_bytes};
-use crate::support::client::{Client, encode};
-use crate::support::server::{Server, wait_until};
+use support::client::{Client, encode};
+use support::server::{Server, wait_until};
+
+use crate::security::limits::{CODE_MAX_BYTES, MEGABYTE, peak_bytes, status_bytes};
 
 /// With a much smaller limit, the 32 MB would hide the waste.
 const LIMIT_BYTES: usize = 160 * MEGABYTE;

@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::thread;
 
 use larder::base::rng::Rng;
+use support::client::encode;
+use support::server::Server;
 
-use super::{MEGABYTE, status_bytes};
-use crate::support::client::encode;
-use crate::support::server::Server;
+use crate::security::limits::{MEGABYTE, status_bytes};
 
 const WRITERS: usize = 4;
 /// The writes amount to this multiple of `maxmemory`.

@@ -1,8 +1,8 @@
 //! Transactions and scripts fail at a hard bound through their own writes, and never because others have filled the memory.
 
-use crate::support::client::Client;
-use crate::support::compression::NEVER;
-use crate::support::server::Server;
+use support::client::Client;
+use support::compression::NEVER;
+use support::server::Server;
 
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 const PINNED: &str = "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";

@@ -1,10 +1,11 @@
 //! Hashes are compressed as one value, and answer as before.
 
-use super::{EAGER, is_compressed, with_compressed};
-use crate::support::client::Client;
-use crate::support::compression::NEVER;
-use crate::support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed};
-use crate::support::server::{Server, wait_until};
+use support::client::Client;
+use support::compression::NEVER;
+use support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, wait_until_compressed};
+use support::server::{Server, wait_until};
+
+use crate::server::compression::{EAGER, is_compressed, with_compressed};
 
 /// Documents whose plain size is two and a half times the small limit.
 const MANY: usize = 30_000;

@@ -6,14 +6,14 @@ mod room;
 use std::ops::Range;
 use std::os::unix::fs::symlink;
 
-use crate::console::LARDER;
-use crate::support::client::{Client, encode};
-use crate::support::compression::NEVER;
-use crate::support::documents::{
+use support::client::{Client, encode};
+use support::compression::NEVER;
+use support::documents::{
     FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, info, session, token, wait_until_compressed,
 };
-use crate::support::frame::Frame;
-use crate::support::server::{Server, steady, wait_until};
+use support::frame::Frame;
+use support::program::larder_path;
+use support::server::{Server, steady, wait_until};
 
 /// Flags of a server that compresses at once, and has room for all documents of a test.
 const EAGER: &[&str] = &["--maxmemory", "64mb", "--compression", "yes"];
@@ -272,7 +272,7 @@ fn the_default_is_auto_except_under_the_names_of_redis() {
     let folder = tempfile::tempdir().expect("a folder");
     for (name, default) in [("larder", "auto"), ("redis-server", "no"), ("valkey-server", "no")] {
         let link = folder.path().join(name);
-        symlink(LARDER, &link).expect("a link");
+        symlink(larder_path(), &link).expect("a link");
         let server = Server::start_program(link.to_str().expect("UTF-8"), &["--bind", "127.0.0.1"]);
         server.connect().check("CONFIG GET compression", &format!("[\"compression\", \"{default}\"]"));
     }

@@ -1,8 +1,9 @@
 //! Compression comes before each kind of eviction, and never takes the room of writes.
 
-use super::with_compressed;
-use crate::support::documents::{FEW, Kind, SMALL_SERVER, count, info, noise, wait_until_compressed};
-use crate::support::server::{Server, steady, wait_until};
+use support::documents::{FEW, Kind, SMALL_SERVER, count, info, noise, wait_until_compressed};
+use support::server::{Server, steady, wait_until};
+
+use crate::server::compression::with_compressed;
 
 #[test]
 fn a_lower_limit_evicts_nothing_that_fits_compressed() {

@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
-use super::Installation;
-use crate::support::server::{Server, wait_until};
-use crate::support::tool;
+use support::server::{Server, wait_until};
+use support::tool;
+
+use crate::server::redis_names::Installation;
 
 /// Writes of all types, with each kind of state that only an exact comparison covers.
 const WRITES: [&str; 15] = [

@@ -3,10 +3,11 @@
 use std::fs;
 use std::process::Command;
 
-use super::Installation;
-use crate::support::client::Client;
-use crate::support::server::{Server, has_redis, wait_until};
-use crate::support::tool;
+use support::client::Client;
+use support::server::{Server, has_redis, wait_until};
+use support::tool;
+
+use crate::server::redis_names::Installation;
 
 fn value(client: &mut Client, name: &str) -> String {
     client.cmd(&["CONFIG", "GET", name]).items()[1].text()

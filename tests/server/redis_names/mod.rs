@@ -4,17 +4,17 @@ mod append_only;
 mod config;
 mod passwords;
 
+use std::env;
+use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use std::{env, fs};
 
+use support::program::larder_path;
+use support::server::{Server, reserve_port, wait_until};
+use support::tool::{self, Finished};
 use tempfile::TempDir;
-
-use crate::support::paths::LARDER;
-use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool::{self, Finished};
 
 /// Longest time of a run that must end without a signal. It only ends a server that has wrongly started.
 const RUN_LIMIT: Duration = Duration::from_secs(30);
@@ -25,11 +25,9 @@ struct Installation(TempDir);
 impl Installation {
     fn new() -> Self {
         let installation = Self(TempDir::new().expect("a folder"));
-        let ours = env::var("LARDER_TEST_SERVER").ok().filter(|program| program.ends_with("/larder"));
         fs::create_dir(installation.path("bin")).expect("a folder");
         for name in ["larder", "redis-cli", "redis-server", "valkey-server"] {
-            let program = ours.as_deref().unwrap_or(LARDER);
-            symlink(program, installation.path("bin").join(name)).expect("a link");
+            symlink(larder_path(), installation.path("bin").join(name)).expect("a link");
         }
         installation
     }

@@ -1,7 +1,8 @@
 //! A server that was meant to have a password never starts open.
 
-use super::Installation;
-use crate::support::server::wait_until;
+use support::server::wait_until;
+
+use crate::server::redis_names::Installation;
 
 /// An installation with files that have the password `hush`, and with some that define an open user.
 fn with_files() -> Installation {

@@ -1,5 +1,9 @@
 //! The resident memory of a server.
 
+pub mod copies;
+pub mod entrances;
+pub mod ways;
+
 use std::fs;
 
 pub const MEGABYTE: usize = 1 << 20;

@@ -1,11 +1,11 @@
 //! Blocking commands through the gateway, with keys on any node, also during migrations.
 
 use super::{CROSSSLOT, ONE_WORKER, connect, key_of, list, start};
-use crate::support::client::{Client, encode};
-use crate::support::cluster::{Cluster, LINGER};
-use crate::support::frame::Frame;
-use crate::support::nightly::{assert_at_least, assert_within};
 use std::time::{Duration, Instant};
+use support::client::{Client, encode};
+use support::cluster::{Cluster, LINGER};
+use support::frame::Frame;
+use support::nightly::{assert_at_least, assert_within};
 
 /// Waits until `count` clients are blocked on a node.
 fn wait_for_blocked(cluster: &Cluster, number: usize, count: usize) {

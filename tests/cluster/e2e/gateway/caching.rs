@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::{connect, gateway, key_of, start};
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::frame::Frame;
-use crate::support::server::SetOnDrop;
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::frame::Frame;
+use support::server::SetOnDrop;
 
 /// Number of keys that the cache reads.
 const KEYS: usize = 200;

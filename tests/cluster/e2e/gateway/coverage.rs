@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::{connect, list, start};
-use crate::support::client::Client;
-use crate::support::cluster::{Cluster, LINGER};
-use crate::support::server::SetOnDrop;
+use support::client::Client;
+use support::cluster::{Cluster, LINGER};
+use support::server::SetOnDrop;
 
 const KEYS: usize = 300;
 

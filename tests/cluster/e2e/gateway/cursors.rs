@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use super::databases::connect_to;
 use super::databases::moves::move_database;
 use super::{key_of, list, start};
-use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
-use crate::support::frame::Frame;
-use crate::support::server::{Server, wait_until};
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::frame::Frame;
+use support::server::{Server, wait_until};
 
 /// Elements of each collection, and further keys in their slot.
 const ELEMENTS: usize = 600;

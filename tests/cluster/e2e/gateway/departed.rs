@@ -1,8 +1,8 @@
 //! A node that has left its cluster or has stopped still has clients. None of them waits for messages that cannot come.
 
 use super::{connect, key_of, start};
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
+use support::client::Client;
+use support::cluster::Cluster;
 
 const DEPARTED: &str = "CLUSTERDOWN This node has left its cluster";
 

@@ -6,10 +6,10 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Cluster, LONG_HOLD, connect, gateway, key_of, list, start};
-use crate::support::client::{Client, encode};
-use crate::support::cluster::SHORT_TIMEOUT;
-use crate::support::server::{SetOnDrop, steady};
 use larder::base::slot::slot_of;
+use support::client::{Client, encode};
+use support::cluster::SHORT_TIMEOUT;
+use support::server::{SetOnDrop, steady};
 
 /// Pause of a client after each round, which leaves the processors to the servers.
 const PAUSE: Duration = Duration::from_millis(5);

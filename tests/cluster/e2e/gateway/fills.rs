@@ -1,10 +1,10 @@
 //! GUARD and GETLEASE for keys of other nodes. The clocks stand still, so a wait lasts until the test ends it.
 
 use super::{Cluster, connect, key_of, start};
-use crate::support::client::Client;
-use crate::support::guard_histories::{self, Target};
-use crate::support::nightly;
-use crate::support::server::wait_until;
+use support::client::Client;
+use support::guard_histories::{self, Target};
+use support::nightly;
+use support::server::wait_until;
 
 /// Waits until a node has this many blocked clients.
 #[track_caller]

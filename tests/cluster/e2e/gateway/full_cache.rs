@@ -2,12 +2,10 @@
 
 use std::net::SocketAddr;
 
-use crate::support::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::compression::NEVER;
-use crate::support::full_cache::{
-    assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline,
-};
+use support::client::Client;
+use support::cluster::Cluster;
+use support::compression::NEVER;
+use support::full_cache::{assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline};
 
 /// Returns three full nodes, and the gateway of the first.
 fn start_full(maxmemory: &str) -> (Cluster, SocketAddr) {

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use super::{Cluster, LONG_HOLD, ONE_WORKER, connect, metric, start_measured};
-use crate::support::cluster::SHORT_TIMEOUT;
-use crate::support::server::steady;
+use support::cluster::SHORT_TIMEOUT;
+use support::server::steady;
 
 const PIPELINED_WRITES: usize = 1_000_000;
 const OTHER_KEYS: usize = 1_000;

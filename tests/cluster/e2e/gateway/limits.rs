@@ -1,8 +1,8 @@
 //! Bounds on the memory that the gateway uses for slow clients and slow nodes.
 
 use super::{connect, key_of, metric, start_measured};
-use crate::support::client::encode;
-use crate::support::cluster::Cluster;
+use support::client::encode;
+use support::cluster::Cluster;
 
 /// Number of requests, or parts of requests, that the gateway of node 0 sent to other nodes.
 fn sent(cluster: &Cluster) -> usize {

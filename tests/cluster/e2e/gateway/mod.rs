@@ -22,18 +22,18 @@ mod transactions;
 mod transfer;
 mod wait;
 
-use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
-use crate::support::frame::Frame;
-use crate::support::http;
-use crate::support::paths::in_repository;
-use crate::support::tool;
 use larder::base::slot::slot_of;
 use std::collections::HashSet;
 use std::env;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::process::Command;
+use support::client::{Client, encode};
+use support::cluster::Cluster;
+use support::frame::Frame;
+use support::http;
+use support::paths::in_repository;
+use support::tool;
 
 const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;

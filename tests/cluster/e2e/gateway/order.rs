@@ -1,13 +1,13 @@
 //! Requests of one client for one key take effect in the order sent, even while the slot migrates.
 
 use super::{ONE_WORKER, connect, gateway, key_of, start};
-use crate::support::client::{Client, encode};
-use crate::support::cluster::LINGER;
-use crate::support::frame::Frame;
-use crate::support::server::SetOnDrop;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use support::client::{Client, encode};
+use support::cluster::LINGER;
+use support::frame::Frame;
+use support::server::SetOnDrop;
 
 /// Number of concurrent clients, each with its own keys.
 const CLIENTS: usize = 4;

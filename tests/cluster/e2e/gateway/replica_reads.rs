@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use larder::base::limits::BACKLOG_MAX_BYTES;
 
 use super::{METRICS_PORT, ONE_WORKER, connect, key_of, list, metric, owner, start_measured};
-use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
-use crate::support::http;
+use support::client::{Client, encode};
+use support::cluster::Cluster;
+use support::http;
 
 const KEYS: usize = 30;
 

@@ -1,12 +1,12 @@
 //! SCAN through the gateway returns every key of the cluster, also while slots migrate.
 
 use super::{connect, gateway, list, start};
-use crate::support::client::Client;
-use crate::support::cluster::LINGER;
-use crate::support::server::SetOnDrop;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use support::client::Client;
+use support::cluster::LINGER;
+use support::server::SetOnDrop;
 
 /// A complete scan by a client that keeps cursors as doubles, as node-redis 4 does.
 #[track_caller]

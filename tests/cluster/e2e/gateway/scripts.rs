@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{ONE_WORKER, connect, key_of, metric, owner, start, start_measured};
-use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
+use support::client::{Client, encode};
+use support::cluster::Cluster;
 
 /// Start of a script that continues once a client subscribes to `go` on the same node.
 const UNTIL_GO: &str = "while redis.call('PUBSUB', 'NUMSUB', 'go')[2] == 0 do end ";

@@ -1,14 +1,14 @@
 //! Each error that a client of the gateway gets counts once, at the client's node. No other error counts.
 
 use super::{Cluster, GATEWAY_PORT, connect, key_of, metric, start_measured};
-use crate::support::client::Client;
-use crate::support::cluster::SHORT_TIMEOUT;
-use crate::support::error_stats::{ErrorStats, add_errors, error_stats};
-use crate::support::overview::overview_when;
-use crate::support::paths::LARDER;
-use crate::support::tool;
 use std::net::SocketAddr;
 use std::process::Command;
+use support::client::Client;
+use support::cluster::SHORT_TIMEOUT;
+use support::error_stats::{ErrorStats, add_errors, error_stats};
+use support::overview::overview_when;
+use support::program::larder_path;
+use support::tool;
 
 const SENTINEL_PORT: u16 = 26379;
 
@@ -113,7 +113,7 @@ fn the_start_of_a_cluster_and_its_status_cause_no_errors() {
     let numbers = [(); 3].map(|()| cluster.add_address());
     let status = |cluster: &Cluster| {
         let address = cluster.address(0);
-        let mut command = Command::new(LARDER);
+        let mut command = Command::new(larder_path());
         command.args([
             "cluster",
             "status",

@@ -1,7 +1,7 @@
 //! Transactions over several slots of database 0, and the errors for all that needs one node there.
 
 use super::{CROSSSLOT, connect, key_of, metric, start, start_measured};
-use crate::support::client::Client;
+use support::client::Client;
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
 

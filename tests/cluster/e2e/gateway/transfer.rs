@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::client::Client;
-use crate::support::server::SetOnDrop;
+use support::client::Client;
+use support::server::SetOnDrop;
 
 use super::databases::moves::move_database;
 use super::{connect, key_of, list, owner, start};

@@ -1,8 +1,8 @@
 //! WAIT covers the writes of a gateway client on all nodes.
 
 use super::{connect, start};
-use crate::support::client::Client;
-use crate::support::cluster::SHORT_TIMEOUT;
+use support::client::Client;
+use support::cluster::SHORT_TIMEOUT;
 
 fn write_everywhere(client: &mut Client, value: &str) {
     for number in 0..50 {

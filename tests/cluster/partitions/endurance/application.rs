@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use larder::base::rng::Rng;
 
-use crate::history::{NEVER, Observation};
-use crate::probe::{KEYS, Request};
-use crate::support::client::{Client, encode};
-use crate::support::documents::{Kind, noise};
-use crate::support::frame::Frame;
+use crate::partitions::history::{NEVER, Observation};
+use crate::partitions::probe::{KEYS, Request};
+use support::client::{Client, encode};
+use support::documents::{Kind, noise};
+use support::frame::Frame;
 
 /// Several times as many as fit.
 const CACHE_KEYS: u64 = 100_000;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::soak::{Fault, inject};
-use crate::support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
-use crate::support::documents::count;
-use crate::support::namespaces::{self, Network};
-use crate::support::server::SetOnDrop;
-use crate::{duration_from_env, history, say};
+use crate::partitions::soak::{Fault, inject};
+use crate::partitions::{duration_from_env, history, say};
 use application::Application;
+use support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
+use support::documents::count;
+use support::namespaces::{self, Network};
+use support::server::SetOnDrop;
 
 const NODES: usize = 3;
 const GATEWAY_PORT: u16 = 6380;

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{LocalSet, spawn_local};
 
-use crate::frame::Frame;
+use support::frame::Frame;
 
 /// The limits of the kernel: connections that wait to be accepted, and unread bytes in each direction.
 const BACKLOG: usize = 511;

@@ -14,9 +14,9 @@ use larder::base::rng::Rng;
 
 use super::connection::Connection;
 use super::{DELIVERY_MS, FREEZE_MS, Scenario};
-use crate::frame::Frame;
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{SETTLE_MS, World, case_of};
+use support::frame::Frame;
 
 const CLIENTS: u64 = 48;
 const FAULTS: usize = 2;

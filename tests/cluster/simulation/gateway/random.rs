@@ -10,9 +10,9 @@ use larder::base::rng::Rng;
 
 use super::connection::Connection;
 use crate::faults::Faults;
-use crate::frame::Frame;
 use crate::host::Host;
 use crate::{FORM_MS, SETTLE_MS, TROUBLE_MS, World, case_of, clients};
+use support::frame::Frame;
 
 const CLIENTS: u64 = 12;
 /// Mean number of steps between two requests of a client.

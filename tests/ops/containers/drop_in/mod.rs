@@ -1,15 +1,15 @@
 //! Compose files that were written for Redis's or Valkey's image work with Larder's. `compose.yml` names their origins.
 
 use super::nodes::ask;
-use super::support::docker::{Project, with_engine};
-use super::support::paths::in_repository;
-use super::support::server::{Server, has_redis};
-use super::support::tool;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use support::docker::{Project, with_engine};
+use support::paths::in_repository;
+use support::server::{Server, has_redis};
+use support::tool;
 
 /// The last event that a service's keys survive with Redis.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -133,7 +133,7 @@ fn services_for_redis_start_and_keep_their_keys() {
     if !has_redis() {
         return;
     }
-    with_engine("drop_in::services_for_redis_start_and_keep_their_keys", |engine| {
+    with_engine(|engine| {
         // Docker creates folders beside the compose file.
         let folder = tempfile::tempdir().expect("a folder");
         for name in ["compose.yml", "loopback.conf", "mailcow.sh", "sentry.conf"] {

@@ -6,11 +6,11 @@ mod families;
 mod generator;
 
 use super::{connect, start};
-use crate::support::client::Client;
-use crate::support::frame::Frame;
-use crate::support::line;
-use crate::support::server::Server;
 use generator::CommandGenerator;
+use support::client::Client;
+use support::frame::Frame;
+use support::line;
+use support::server::Server;
 
 /// Commands for each family.
 const COMMANDS: usize = 500;

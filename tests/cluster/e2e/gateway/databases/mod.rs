@@ -4,9 +4,9 @@ mod differential;
 pub(super) mod moves;
 
 use super::{CROSSSLOT, Cluster, connect, key_of, list, scan_sees_all, start};
-use crate::support::client::Client;
-use crate::support::server::wait_until;
 use std::collections::HashSet;
+use support::client::Client;
+use support::server::wait_until;
 
 /// Three databases, which get three different nodes. So one of them is on the node of each gateway.
 const DATABASES: [usize; 3] = [1, 2, 15];

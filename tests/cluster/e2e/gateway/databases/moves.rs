@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::{Cluster, DATABASES, connect_to, list, scan_sees_all, start, wait_for_blocked};
-use crate::support::client::Client;
-use crate::support::cluster::LINGER;
-use crate::support::frame::Frame;
-use crate::support::server::SetOnDrop;
+use support::client::Client;
+use support::cluster::LINGER;
+use support::frame::Frame;
+use support::server::SetOnDrop;
 
 /// Keys that exist throughout.
 const KEYS: usize = 100;

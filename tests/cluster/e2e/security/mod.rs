@@ -1,0 +1,12 @@
+//! Users, TLS, secrets and the bounds on hostile clients, in a cluster.
+
+mod copies;
+mod limits;
+mod links;
+mod restarts;
+mod rotation;
+mod settings;
+mod strangers;
+mod tls;
+mod tls_clients;
+mod users;

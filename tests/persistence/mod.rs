@@ -1,0 +1,18 @@
+//! Snapshots, restarts, and the ways from Redis and back, with real processes.
+//!
+//! `LARDER_TEST_ROUNDS` sets the number of
+//! crashes and restarts in the tests that repeat them.
+
+mod attributes;
+mod compression;
+mod differential;
+mod estimate;
+mod files;
+mod formats;
+mod from_redis;
+mod import_faults;
+mod payloads;
+mod prefix_rules;
+mod snapshots;
+mod systemd;
+mod to_redis;

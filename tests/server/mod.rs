@@ -1,0 +1,25 @@
+//! One server process: protocol, connections, configuration, memory limit, metrics, shutdown, workers and
+//! client libraries.
+
+mod advice;
+mod clients;
+mod compression;
+mod config;
+mod connections;
+mod console;
+mod console_modes;
+mod error_stats;
+mod events;
+mod first_steps;
+mod large_values;
+mod like_redis;
+mod memory_limit;
+mod metrics;
+mod overview;
+mod pipelines;
+mod protocol;
+mod redis_names;
+mod short_keys;
+mod shutdown;
+mod support_selftest;
+mod workers;
