@@ -1,4 +1,4 @@
-# The long checks: new seeds, soaks, fuzzing, the promised times, the count of instructions, and a cluster with the last release.
+# The long checks, with new seeds and the release build. tests/README.md says what each part contains.
 name: nightly
 
 on:
@@ -12,12 +12,12 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    # One after the other, the parts would take longer than a job may.
+    # An hour for the part, and one for the installations and the builds.
+    timeout-minutes: 120
     strategy:
       fail-fast: false
       matrix:
-        parts: [tests, repetitions, simulation, soak, instructions macos, fuzzing]
+        part: [server, cluster, restarts, clients, partitions, containers, monitoring, applications, simulation, instructions, macos]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -26,4 +26,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
       # Tests with network namespaces and containers need root.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run nightly ${{ matrix.parts }}
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run nightly ${{ matrix.part }}

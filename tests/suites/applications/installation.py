@@ -1,6 +1,6 @@
 """Installs the applications of this folder in target/suites, or below LARDER_TEST_TOOLS.
 
-They need Debian's PACKAGES. MediaWiki is only unpacked from its package, which would bring a web server if it were installed.
+Those that are not written in Python need Debian's PACKAGES. MediaWiki is only unpacked from its package, which would bring a web server if it were installed.
 """
 
 import filecmp
@@ -15,23 +15,31 @@ from sites import HERE, INSTALLED
 PACKAGES = "default-jdk-headless haproxy maven php-cli php-intl php-mbstring php-redis php-sqlite3 php-xml ruby-sidekiq"
 PROGRAMS = ["haproxy", "javac", "mvn", "php", "sidekiq"]
 PHP_EXTENSIONS = ["intl", "mbstring", "pdo_sqlite", "redis", "xml"]
-# An installation is current while it has the same copies of these files.
-SOURCES = ["requirements.txt", "pom.xml", "Sessions.java"]
+# These applications need nothing but the Python libraries.
+IN_PYTHON = {"Celery", "RQ", "django-cacheops", "Flask-JWT-Extended"}
+# A part of the installation is current while it has the same copies of its files.
+PYTHON_SOURCES = ["requirements.txt"]
+OTHER_SOURCES = ["pom.xml", "Sessions.java"]
 
 
 def prepare(options):
-    """Installs what is missing. With --install or --is-installed, the program ends here."""
+    """Installs what the named applications lack. With --install or --is-installed, the program ends here."""
+    only_python = set(options.names) <= IN_PYTHON
     if options.is_installed:
-        sys.exit(0 if is_installed() else 1)
-    if not is_installed():
-        install()
+        sys.exit(0 if is_installed(only_python) else 1)
+    if not is_installed(only_python):
+        install(only_python)
     if options.install:
         sys.exit()
 
 
-def is_installed():
-    same, _, _ = filecmp.cmpfiles(HERE, INSTALLED, SOURCES, shallow=False)
-    return same == SOURCES and has_packages()
+def is_installed(only_python=False):
+    return is_current(PYTHON_SOURCES) and (only_python or is_current(OTHER_SOURCES) and has_packages())
+
+
+def is_current(sources):
+    same, _, _ = filecmp.cmpfiles(HERE, INSTALLED, sources, shallow=False)
+    return same == sources
 
 
 def has_packages():
@@ -40,16 +48,17 @@ def has_packages():
     return set(PHP_EXTENSIONS) <= set(subprocess.run(["php", "-m"], capture_output=True, text=True).stdout.split())
 
 
-def install():
-    if not has_packages():
+def install(only_python=False):
+    if not only_python and not has_packages():
         sys.exit(f"Some programs are missing. Install them with: apt-get install {PACKAGES}")
     print("== installing the applications", file=sys.stderr)
     shutil.rmtree(INSTALLED, ignore_errors=True)
     venv.create(INSTALLED / "venv", with_pip=True)
     step(sites.PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--requirement", HERE / "requirements.txt")
-    install_spring()
-    install_wiki()
-    for name in SOURCES:
+    if not only_python:
+        install_spring()
+        install_wiki()
+    for name in PYTHON_SOURCES if only_python else PYTHON_SOURCES + OTHER_SOURCES:
         shutil.copy(HERE / name, INSTALLED)
 
 
