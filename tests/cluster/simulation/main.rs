@@ -26,8 +26,8 @@
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised times. In
 //! those of the [gateway], clients use the production code of connections.
 //!
-//! `cargo test` plays 2 seeds with random faults, `LARDER_TEST_FULL=1` plays 30, and `LARDER_SIM_SEEDS` sets any other
-//! number. The other tests scale their numbers by the same factor, and are ignored if less than one seed is left.
+//! `cargo test` plays each test with one seed. `LARDER_TEST_FULL=1` plays 30 seeds with random faults, and `LARDER_SIM_SEEDS`
+//! sets any other number. The scripts scale their numbers by the same factor.
 //! `LARDER_SIM_FROM` sets the first seed, and every test must pass with any seed. A failure names its seed, and
 //! `LARDER_SIM_SEED=n` repeats it with all events and the logs of the nodes. The same build prints the same lines for it.
 
@@ -89,7 +89,7 @@ use crate::faults::Faults;
 use crate::gateway::ImpatientClient;
 use crate::host::{Host, Plan};
 use crate::publishers::Publishers;
-use crate::scripts::{LONG_SCRIPTS, SCRIPTS, Script};
+use crate::scripts::{SCRIPTS, Script};
 
 /// Length of a step in ms.
 const STEP_MS: u64 = 5;
@@ -505,8 +505,12 @@ fn asked(name: &str) -> Option<u64> {
 /// The seeds of a test that has `in_full_run` of them with `LARDER_TEST_FULL=1`.
 fn seeds(in_full_run: u64) -> Range<u64> {
     let from = asked("LARDER_SIM_FROM").unwrap_or(0);
-    let by_default = if asked("LARDER_TEST_FULL").is_some() { FULL_SEEDS } else { SEEDED.len() as u64 };
-    from..from + in_full_run * asked("LARDER_SIM_SEEDS").unwrap_or(by_default) / FULL_SEEDS
+    let by_default = asked("LARDER_TEST_FULL").map(|_| FULL_SEEDS);
+    let count = match asked("LARDER_SIM_SEEDS").or(by_default) {
+        Some(random_seeds) => (in_full_run * random_seeds / FULL_SEEDS).max(1),
+        None => 1,
+    };
+    from..from + count
 }
 
 /// The case that a seed stands for. Consecutive seeds cover all cases.
@@ -534,7 +538,7 @@ fn play_alone(seed: u64, name: &str) {
         let told = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
         tracing_subscriber::registry().with(told).with(own).init();
     }
-    if let Some(script) = SCRIPTS.iter().chain(LONG_SCRIPTS).find(|script| script.name == name) {
+    if let Some(script) = SCRIPTS.iter().find(|script| script.name == name) {
         return (script.play)(seed);
     }
     let has_replicas = [SEEDED[1], VERBOSE[1]].contains(&name);
@@ -577,7 +581,6 @@ fn trial(name: &'static str, in_full_run: u64, report: fn(&[String]) -> Result<(
         Some(seed) => Err(format!("seed {seed} failed").into()),
         None => report(&play_seeds(name, seeds(in_full_run))?),
     })
-    .with_ignored_flag(seeds(in_full_run).is_empty())
 }
 
 /// Adds up the [`Summary`] of each seed with random faults.
@@ -629,10 +632,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut trials = Vec::from(SEEDED.map(|name| trial(name, FULL_SEEDS / 2, summarize)));
-    trials.push(
-        Trial::test("a_seed_is_reproducible", a_seed_is_reproducible)
-            .with_ignored_flag(seeds(REPEATED_SEEDS).is_empty()),
-    );
+    trials.push(Trial::test("a_seed_is_reproducible", a_seed_is_reproducible));
     let trial_of = |script: &Script| {
         trial(script.name, script.seeds, |outputs| {
             print!("{}", outputs.concat());
@@ -640,6 +640,5 @@ fn main() -> ExitCode {
         })
     };
     trials.extend(SCRIPTS.iter().map(trial_of));
-    trials.extend(LONG_SCRIPTS.iter().map(|script| trial_of(script).with_ignored_flag(true)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }

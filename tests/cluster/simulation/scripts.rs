@@ -16,11 +16,9 @@ macro_rules! script {
     };
 }
 
-/// Each seed of these takes minutes, so they run only nightly, or with `LARDER_TEST_FULL=1` and `--ignored`.
-pub const LONG_SCRIPTS: &[Script] =
-    &[script!(scale::the_supported_size_survives_its_leader_a_zone_and_a_rollout, 1)];
-
 pub const SCRIPTS: &[Script] = &[
+    // The longest script starts first, so that the others run beside it.
+    script!(scale::the_supported_size_survives_its_leader_a_zone_and_a_rollout, 1),
     script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
     script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
     script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
