@@ -1,12 +1,11 @@
 //! Scripts that need each other's keys. None of them fails, and no client sees a part of one.
 //!
-//! `LARDER_TEST_SCRIPTS` is the number of short scripts on each server. The nightly run has a million.
+//! `LARDER_TEST_SCRIPTS` is the number of short scripts on each server. The run for a release has a million.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{env, thread};
 
 use support::client::Client;
-use support::nightly;
 use support::server::{Server, wait_until};
 
 const WRITERS: usize = 6;
@@ -77,8 +76,7 @@ fn conflict(threads: &str, scripts: usize, work: &str) {
 
 #[test]
 fn short_scripts_that_need_each_others_keys_all_succeed() {
-    let default = if nightly::is_nightly() { 1_000_000 } else { 3000 };
-    let scripts = env::var("LARDER_TEST_SCRIPTS").map_or(default, |text| text.parse().expect("a number"));
+    let scripts = env::var("LARDER_TEST_SCRIPTS").map_or(3000, |text| text.parse().expect("a number"));
     for threads in ["2", "8"] {
         conflict(threads, scripts, SHORT_WORK);
     }

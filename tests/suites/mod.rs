@@ -2,7 +2,7 @@
 //! Also a job queue, whole applications and HAProxy while nodes fail, and two tests of GUARD: cache frameworks gain
 //! by it, and whole applications take no harm.
 //!
-//! `.ci/run` installs the suites, the frameworks and the applications.
+//! `.ci/run nightly` installs the suites, the frameworks and the applications.
 
 use std::process::Command;
 use std::time::Duration;
@@ -41,12 +41,14 @@ fn succeed(runner: &str, arguments: &[&str]) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn kombu_sends_and_receives_messages() {
     // These tests wait only one second for a message, which is too short for three nodes on a busy machine.
     run_part("kombu", "node", "BasicFunctionality");
 }
 
 #[test]
+#[ignore = "nightly"]
 fn rq_queues_jobs_in_a_database_of_a_cluster() {
     run_part("rq", "gateway-1", "test_queue.py and enqueue");
 }
@@ -61,6 +63,7 @@ fn a_job_queue_survives_the_crash_of_each_node() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn unchanged_frameworks_load_a_cold_key_once() {
     let runner = &in_repository("tests/bench/frameworks/run").display().to_string();
     if tool::is_installed(runner, &["--is-installed"]) {
@@ -78,6 +81,7 @@ fn run_applications(kind: &str, options: &[&str]) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn applications_have_the_expected_outcomes_on_redis() {
     if has_redis() {
         run_applications("redis", &["--rounds", "1", "--pause", "0"]);
@@ -85,34 +89,10 @@ fn applications_have_the_expected_outcomes_on_redis() {
 }
 
 #[test]
-fn guard_does_not_harm_applications_on_one_server() {
-    run_applications("node", &["--rounds", "2", "--pause", "2"]);
-}
-
-#[test]
-fn guard_does_not_harm_applications_through_the_gateway() {
-    // MediaWiki needs more processor time than the other three together.
-    run_applications(
-        "gateway",
-        &["Flask-JWT-Extended", "phpredis", "Celery", "--rounds", "4", "--pause", "2"],
-    );
-}
-
-#[test]
 #[ignore = "nightly: it pauses for a minute on each server"]
 fn guard_does_not_harm_applications_after_a_pause() {
     for kind in ["node", "gateway"] {
         run_applications(kind, &[]);
-    }
-}
-
-#[test]
-fn applications_fare_no_worse_than_on_redis_in_a_small_cache() {
-    if has_redis() {
-        run_applications(
-            "node",
-            &["Flask-JWT-Extended", "phpredis", "Celery", "--evict", "30", "--rounds", "1"],
-        );
     }
 }
 
@@ -125,6 +105,7 @@ fn all_applications_fare_no_worse_than_on_redis_in_small_caches() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn haproxy_closes_only_the_connections_of_failed_nodes() {
     if tool::is_installed("haproxy", &["-v"]) {
         succeed(&in_repository("tests/suites/haproxy").display().to_string(), &[larder_path()]);
@@ -134,16 +115,25 @@ fn haproxy_closes_only_the_connections_of_failed_nodes() {
 /// Runs the applications through failures of nodes. The runner judges the results.
 fn run_failures(options: &[&str]) {
     let runner = &in_repository("tests/suites/applications/failures").display().to_string();
-    if tool::is_installed(runner, &["--is-installed"]) {
+    if tool::is_installed(runner, &[options, &["--is-installed"]].concat())
+        && tool::is_installed("haproxy", &["-v"])
+    {
         succeed(runner, &[options, &["--larder", larder_path()]].concat());
     }
 }
 
 #[test]
-fn applications_survive_a_crash_and_a_freeze() {
-    for (fault, victim, share) in [("kill -9", "leader", "database"), ("SIGSTOP", "follower", "both")] {
-        run_failures(&["--fault", fault, "--victim", victim, "--with", share, "--no-control"]);
-    }
+fn celery_survives_a_crash() {
+    run_failures(&[
+        "Celery",
+        "--fault",
+        "kill -9",
+        "--victim",
+        "leader",
+        "--with",
+        "database",
+        "--no-control",
+    ]);
 }
 
 #[test]

@@ -44,6 +44,7 @@ pub fn programs() -> Option<[(&'static str, Command); 3]> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn clients_stay_served() {
     let Some(mut programs) = programs() else { return };
     let server = Server::start(&[]);

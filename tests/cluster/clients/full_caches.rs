@@ -31,6 +31,7 @@ fn restart_full_nodes(flags: &[&str], restart: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn by_hand() {
     restart_full_nodes(&[], Cluster::restart_in_turn);
 }

@@ -69,6 +69,7 @@ fn keys(cluster: &Cluster) -> Vec<i64> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn glide_reaches_all_nodes_if_replicas_are_announced() {
     if !tool::is_installed(&callers::python(), &["-c", "import glide"]) {
         return;
@@ -123,6 +124,7 @@ fn cli_works(nodes: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn redis_benchmark_loads_all_nodes() {
     if !tool::is_installed("redis-benchmark", &["--version"]) {
         return;
@@ -166,6 +168,7 @@ fn node_redis_and_ioredis_work_with_all_slots() {
 /// phpredis speaks RESP2 only. Version 5.3 crashes when a node leaves, so that it is tested on a stable
 /// cluster.
 #[test]
+#[ignore = "nightly"]
 fn phpredis_works_with_all_slots() {
     if has_php() {
         for nodes in sizes() {
@@ -178,6 +181,7 @@ fn phpredis_works_with_all_slots() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_caller_notices_nodes_that_join_leave_and_restart() {
     let mut clients = Vec::new();
     if has_python() {

@@ -161,6 +161,7 @@ fn redis_rs_works_with_all_slots() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn redis_rs_asynchronous_works_with_all_slots() {
     let keys = one_key_per_slot();
     for (nodes, protocol) in SIZES.into_iter().zip([ProtocolVersion::RESP3, ProtocolVersion::RESP2]) {
@@ -193,6 +194,7 @@ async fn await_value(link: &mut ClusterConnection, key: &str, wanted: Option<&st
 }
 
 #[test]
+#[ignore = "nightly"]
 fn redis_rs_caches_values_and_drops_stale_ones() {
     let keys: Vec<String> = one_key_per_slot().into_iter().step_by(400).collect();
     let cluster = cluster_of(3);
@@ -228,6 +230,7 @@ fn redis_rs_caches_values_and_drops_stale_ones() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn fred_works_with_all_slots() {
     let keys = one_key_per_slot();
     for (nodes, version) in SIZES.into_iter().zip([RespVersion::RESP3, RespVersion::RESP2]) {
@@ -247,6 +250,7 @@ fn fred_works_with_all_slots() {
 /// The asynchronous client of redis-rs 1.8 is excluded. It sometimes waits forever after a node has left,
 /// although every node has answered all its requests.
 #[test]
+#[ignore = "nightly"]
 fn no_caller_notices_nodes_that_join_leave_and_restart() {
     let mut cluster = Cluster::start(3, LINGER);
     cluster.wait_ok();

@@ -66,6 +66,7 @@ fn master(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn clients_go_on_after_their_node_is_killed() {
     let Some([(_, java), (_, go), _]) = programs().filter(|_| has_python() && has_node()) else { return };
     let mut cluster = start(SHORT_TIMEOUT);
@@ -294,6 +295,7 @@ fn anonymous_discovery_opens_nothing_else() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn go_clients_need_only_the_password_of_the_master_with_anonymous_discovery() {
     let Some([_, (_, mut go), _]) = programs() else { return };
     let mut cluster = start_nodes(2, &["--sentinel-anonymous-discovery", "yes"]);
@@ -311,6 +313,7 @@ fn go_clients_need_only_the_password_of_the_master_with_anonymous_discovery() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn redis_exporter_reports_the_master_and_the_loss_of_the_quorum() {
     if !tool::is_installed("prometheus-redis-exporter", &["--version"]) {
         return;

@@ -76,6 +76,7 @@ fn a_replacement_is_complete_only_when_the_new_node_votes() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_only_node_is_not_drained_even_by_force() {
     let cluster = Cluster::start(1, &[]);
     cluster.wait_ok();
@@ -87,6 +88,7 @@ fn the_only_node_is_not_drained_even_by_force() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_full_node_is_not_drained() {
     let cluster = Cluster::start(3, &["--maxmemory", "16mb", "--cluster-replicas", "0"]);
     cluster.wait_ok();
@@ -104,6 +106,7 @@ fn a_full_node_is_not_drained() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_that_is_away_is_not_forgotten_with_its_keys() {
     let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "3600"];
     let mut cluster = Cluster::start(3, &flags);

@@ -135,6 +135,7 @@ fn a_server_stays_within_a_small_container_on_a_large_host() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_gateway_stays_within_a_small_container_on_a_large_host() {
     for limit_bytes in SIZES {
         let containers: Option<Vec<Container>> = (0..3).map(|_| Container::create(limit_bytes)).collect();

@@ -52,6 +52,7 @@ impl Drop for IsolatedContainer<'_> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_image_is_small_and_behaves() {
     with_engine(|engine| {
         let bytes: u64 =

@@ -30,6 +30,7 @@ fn run(engine: &Engine, block: &str) -> Finished {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn its_commands_work() {
     if !tool::is_installed("redis-cli", &["--version"]) || !tool::is_installed("haproxy", &["-v"]) {
         return;

@@ -83,6 +83,7 @@ fn an_upgrade_without_replicas_keeps_all_keys_or_stops() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_upgrade_of_full_nodes_keeps_their_keys() {
     with_engine(|engine| {
         let folder = tempfile::tempdir().expect("a folder");

@@ -474,6 +474,7 @@ fn a_cut_link_gives_one_alert() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_crash_gives_one_alert_with_the_name_of_the_node_until_it_returns() {
     if !prometheus::is_installed() {
         return;
@@ -502,6 +503,7 @@ fn a_crash_gives_one_alert_with_the_name_of_the_node_until_it_returns() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_clusterdown_replies_of_a_gateway_are_counted() {
     if !prometheus::is_installed() {
         return;
@@ -527,6 +529,7 @@ fn the_clusterdown_replies_of_a_gateway_are_counted() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn alerts_for_certificates_files_and_logins_fire() {
     if !prometheus::is_installed() || !tool::is_installed("openssl", &["version"]) {
         return;
@@ -578,6 +581,7 @@ fn alerts_for_certificates_files_and_logins_fire() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_alert_for_missing_replicas_fires() {
     if !prometheus::is_installed() {
         return;
@@ -617,6 +621,7 @@ fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_alert_for_lost_keys_fires_for_a_loss_before_the_first_scrape() {
     if !prometheus::is_installed() {
         return;

@@ -200,6 +200,7 @@ fn none(silent: Vec<String>) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn every_panel_has_data() {
     if !prometheus::is_installed() {
         return;

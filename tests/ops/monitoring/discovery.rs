@@ -41,7 +41,6 @@ fn running(project: &Project<'_>) -> Vec<IpAddr> {
 }
 
 #[test]
-#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn containers_are_discovered_and_failures_raise_an_alert() {
     if !prometheus::is_installed() || !tool::is_installed("nsenter", &["--version"]) {
         return;

@@ -65,6 +65,7 @@ fn repository_with(files: &str) -> TempDir {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_package_is_complete_and_its_unit_is_hardened() {
     if !tool::is_installed("dpkg-deb", &["--version"])
         || !tool::is_installed("systemd-analyze", &["--version"])

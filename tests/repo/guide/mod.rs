@@ -62,6 +62,7 @@ fn node_examples_work() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn go_examples_work() {
     if !tool::is_installed("go", &["version"]) {
         return;

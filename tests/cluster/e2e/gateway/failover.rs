@@ -108,6 +108,7 @@ fn the_crash_of_the_leader_costs_only_writes_in_flight() {
 
 /// Without replicas, the slots of the node have no owner until it has loaded its snapshot.
 #[test]
+#[ignore = "nightly"]
 fn a_restart_costs_only_writes_in_flight() {
     let flags = ["--dir", "{dir}", "--cluster-replicas", "0", "--cluster-restart-grace", "600"];
     let (mut cluster, victim) = start_with_victim(false, &flags);

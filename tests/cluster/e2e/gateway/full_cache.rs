@@ -18,6 +18,7 @@ fn start_full(maxmemory: &str) -> (Cluster, SocketAddr) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_long_pipeline_of_reads_gets_all_replies_within_the_bound() {
     let (cluster, gateway) = start_full("166mb");
     read_in_one_pipeline(&mut Client::connect(gateway).expect("a connection"), 200_000);
@@ -27,6 +28,7 @@ fn a_long_pipeline_of_reads_gets_all_replies_within_the_bound() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn many_readers_and_writers_of_large_values_are_served() {
     let (cluster, gateway) = start_full("512mb");
     // At least one of two gateways must fetch the value from another node.

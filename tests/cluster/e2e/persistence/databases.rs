@@ -57,11 +57,13 @@ fn restart_one_and_all(replicas: &str, databases: usize) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn databases_without_replicas_survive_restarts() {
     restart_one_and_all("0", 16);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn databases_with_replicas_survive_restarts() {
     restart_one_and_all("1", 4);
 }

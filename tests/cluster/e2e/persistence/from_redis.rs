@@ -61,7 +61,7 @@ fn redis_cli_imports_into_a_cluster() {
 
 /// Uses the settings in `docs/guides/redis.md`.
 #[test]
-#[ignore = "nightly: it needs redis-shake, which no package registry has"]
+#[ignore = "release: it needs redis-shake, which no package registry has"]
 fn redis_shake_copies_through_the_gateway() {
     if !tool::is_installed("which", &["redis-shake"]) {
         return;

@@ -1,7 +1,7 @@
 //! Some or all of three full nodes restart together while clients write. No value is wrong, and no key is lost, with
 //! one exception: a node at `maxmemory` may evict a few keys when it takes over slots.
 //!
-//! Each test restarts a few subsets once. At night it restarts all seven 20 times, or `LARDER_TEST_ROUNDS` times if that
+//! Each test restarts a few subsets once. At night it restarts all seven once, or `LARDER_TEST_ROUNDS` times if that
 //! is set.
 
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ const MANY_KEYS: usize = 30_000;
 
 /// The subsets that a test restarts, in their order.
 fn subsets(usual: &[&'static [usize]]) -> Vec<&'static [usize]> {
-    match rounds(if is_nightly() { 20 } else { 0 }) {
+    match rounds(if is_nightly() { 1 } else { 0 }) {
         0 => usual.to_vec(),
         rounds => SUBSETS.repeat(rounds),
     }

@@ -17,6 +17,7 @@ fn start_cluster() -> (Cluster, SocketAddr) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn copies_are_bounded_at_a_gateway_and_its_replicas() {
     let (cluster, gateway) = start_cluster();
     check_pipelines(gateway, &[0, 1, 2].map(|node| cluster.pid(node)));

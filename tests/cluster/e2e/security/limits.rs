@@ -55,21 +55,25 @@ fn database_entrances(cluster: &Cluster) -> Vec<Entrance> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn each_kind_is_bounded_in_the_hash_slots_of_a_cluster() {
     check_cluster("0", KINDS, hash_slot_entrances);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn each_kind_is_bounded_in_a_database_of_a_cluster() {
     check_cluster("0", KINDS, database_entrances);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_replies_that_a_gateway_merges_are_bounded() {
     check_cluster("0", MERGED, hash_slot_entrances);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_requests_that_a_failover_holds_are_bounded() {
     let mut cluster = Cluster::start(
         3,

@@ -22,6 +22,7 @@ fn write_secret(dir: &Path, file: &str, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_client_sees_an_error_and_no_key_is_lost() {
     let Some(authority) = Authority::new() else { return };
     let Some(mut command) = python("load.py") else { return };
@@ -125,6 +126,7 @@ fn a_node_that_keeps_a_revoked_secret_loses_its_connections() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_client_that_is_blocked_at_another_node_stays_blocked() {
     let dir = tempfile::tempdir().expect("a folder");
     let [own, accepted] = ["own", "accepted"].map(|name| write_secret(dir.path(), name, "old"));

@@ -27,6 +27,7 @@ fn shop_clients(cluster: &Cluster, node: usize) -> Vec<Client> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_burst_of_changes_is_applied_and_leaves_room_for_an_operator() {
     let cluster = Cluster::start(3, &["--threads", "2"]);
     cluster.wait_ok();
@@ -56,6 +57,7 @@ fn a_burst_of_changes_is_applied_and_leaves_room_for_an_operator() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_leaves_other_nodes_time_between_its_changes() {
     let cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
@@ -73,6 +75,7 @@ fn a_node_leaves_other_nodes_time_between_its_changes() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn changes_that_wait_fail_together_without_a_leader() {
     let cluster = Cluster::start(3, &[]);
     cluster.wait_ok();

@@ -78,6 +78,7 @@ fn use_all(authority: &Authority, kind: &str, [address, tunnelled]: [SocketAddr;
 }
 
 #[test]
+#[ignore = "nightly"]
 fn they_work_with_a_server() {
     let Some(authority) = Authority::new() else { return };
     let port = reserve_port();
@@ -88,6 +89,7 @@ fn they_work_with_a_server() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn they_work_with_a_cluster() {
     let Some(authority) = Authority::new() else { return };
     let flags =

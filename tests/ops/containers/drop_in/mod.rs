@@ -129,6 +129,7 @@ fn write_as_redis(folder: &Path) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn services_for_redis_start_and_keep_their_keys() {
     if !has_redis() {
         return;
