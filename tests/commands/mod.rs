@@ -44,6 +44,7 @@ mod stream_groups;
 mod streams;
 mod strings;
 mod table;
+mod table_readers;
 mod tracking;
 mod tracking_races;
 mod transactions;

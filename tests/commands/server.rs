@@ -95,6 +95,7 @@ fn command_describes_all_commands() {
             COMMAND GETKEYS SET k v             => ["k"]
             COMMAND GETKEYS MSET a 1 b 2        => ["a", "b"]
             COMMAND GETKEYS ECHO x              => -ERR The command has no key arguments
+            COMMAND GETKEYS COMMAND NOSUCH      => -ERR Invalid command specified
             COMMAND GETKEYS NOSUCH              => -ERR Invalid command specified
             COMMAND INFO nosuch                 => [nil]
             COMMAND JUNK                        => -ERR unknown subcommand 'JUNK'. Try COMMAND HELP.

@@ -3,7 +3,7 @@
 //! allowed.
 
 /// Commands, subcommands and categories, separated by spaces. A test compares them with both servers.
-const NAMES: &str = "\
+pub const NAMES: &str = "\
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring \
     arscan arseek arset \
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim \
@@ -22,22 +22,4 @@ pub(super) fn is_lacking(name: &str) -> bool {
     let command = name.split('|').next().unwrap_or(name);
     command.split_once('.').is_some_and(|(module, _)| MODULES.contains(&module))
         || NAMES.split(' ').any(|lacking| lacking == name || lacking == command)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::NAMES;
-    use crate::core::spec::category;
-    use crate::families;
-
-    #[test]
-    fn larder_has_none_of_them() {
-        for name in NAMES.split(' ') {
-            assert!(families::table().find_full(name.as_bytes()).is_none(), "{name}");
-            assert!(
-                name.strip_prefix('@').is_none_or(|own| category::by_name(own.as_bytes()).is_none()),
-                "{name}"
-            );
-        }
-    }
 }

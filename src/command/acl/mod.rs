@@ -12,7 +12,7 @@
 
 pub mod check;
 mod inspect;
-mod lacking;
+pub mod lacking;
 pub mod login;
 mod manage;
 pub mod protection;

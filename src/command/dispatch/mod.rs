@@ -26,7 +26,7 @@ mod joining;
 pub(crate) mod locks;
 pub(crate) mod missing_database;
 pub mod prefetch;
-pub(crate) mod redact;
+pub mod redact;
 pub(crate) mod restrictions;
 pub mod route;
 pub mod run;

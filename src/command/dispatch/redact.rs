@@ -10,7 +10,7 @@ use larder_resp::args::Args;
 pub(crate) const REDACTED: &str = "(redacted)";
 
 /// Returns whether the argument at `at` is secret.
-pub(crate) fn is_secret(spec: &Spec, args: Args<'_>, at: usize) -> bool {
+pub fn is_secret(spec: &Spec, args: Args<'_>, at: usize) -> bool {
     spec.secret_args.is_some_and(|is_secret| is_secret(args, at))
 }
 
@@ -55,32 +55,4 @@ fn is_preceded_by(
         let word_at = at.checked_sub(distance).filter(|word_at| *word_at >= first);
         word_at.and_then(|word_at| args.get(word_at)).is_some_and(|arg| arg.eq_ignore_ascii_case(word))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_secret;
-    use crate::families;
-    use larder_resp::args::OwnedArgs;
-
-    #[test]
-    fn passwords_are_found() {
-        for (request, expected) in [
-            ("AUTH pass", &[1][..]),
-            ("auth user pass", &[1, 2]),
-            ("hello 3 AUTH user pass SETNAME x", &[3, 4]),
-            ("config set maxmemory 1gb RequirePass pass", &[5]),
-            ("config get requirepass", &[]),
-            ("migrate h 1 k 0 9 AUTH2 user pass KEYS a", &[7, 8]),
-            ("migrate h 1 k 0 9 AUTH pass", &[7]),
-            ("get auth", &[]),
-        ] {
-            let words: Vec<&str> = request.split(' ').collect();
-            let owned = OwnedArgs::from_slices(&words);
-            let spec = families::table().resolve_name(owned.as_args()).expect("a known command").spec;
-            let found: Vec<usize> =
-                (0..words.len()).filter(|&at| is_secret(spec, owned.as_args(), at)).collect();
-            assert_eq!(found, expected, "{request}");
-        }
-    }
 }

@@ -38,7 +38,7 @@ categories! {
 }
 
 /// Finds a category by name, in any case and without the `@`.
-pub(crate) fn by_name(name: &[u8]) -> Option<Categories> {
+pub fn by_name(name: &[u8]) -> Option<Categories> {
     let mut known = NAMES.iter();
     let found = known.find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes()))?;
     Some(found.0)
