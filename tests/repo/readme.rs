@@ -41,7 +41,7 @@ const ON_A_CLUSTER: [&str; 5] = [
 const FAILURES: &str = "docs/guides/failures.md";
 const REDIS: &str = "docs/guides/redis.md";
 const SECURITY: &str = "docs/guides/security.md";
-/// Pages whose commands the test programs in tests/ops run.
+/// Pages whose commands the tests in tests/ops run.
 const ELSEWHERE: [&str; 5] = [
     "docs/guides/compose.md",
     "docs/guides/install.md",

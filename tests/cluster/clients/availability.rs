@@ -8,7 +8,7 @@
 //! 3. A node is killed. Calls may fail until standard input ends, as the cluster is well again then. Within 30 s
 //!    of that, each client must write and read 200 keys on all nodes without an error. The program prints `: ok`.
 //!
-//! `.ci/run` builds the programs; without `CI=true` the test is skipped if one is missing.
+//! `.ci/run nightly` builds the programs; without `CI=true` the test is skipped if one is missing.
 
 use std::env;
 use std::net::SocketAddr;

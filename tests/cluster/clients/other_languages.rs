@@ -2,7 +2,7 @@
 //! processes.
 //!
 //! Each client finds every slot and follows migrations. No caller sees an error while a node joins and
-//! another leaves. `.ci/run` installs these programs; without `CI=true` a test with a missing program is
+//! another leaves. `.ci/run nightly` installs these programs; without `CI=true` a test with a missing program is
 //! skipped.
 
 use std::collections::HashSet;

@@ -70,7 +70,7 @@ fn go_examples_work() {
     let folder = tempfile::tempdir().expect("a folder");
     fs::write(folder.path().join("guide.go"), examples("go")).expect("a file");
     fs::write(folder.path().join("check.go"), read("tests/repo/guide/check.go")).expect("a file");
-    // The module and the settings are those of the Go clients, so `.ci/run` has compiled go-redis already.
+    // The module and the settings are those of the Go clients, so `.ci/run nightly` has compiled go-redis already.
     let mut build = Command::new("go");
     build
         .current_dir(in_repository("tests/cluster/clients/go"))

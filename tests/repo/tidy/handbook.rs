@@ -119,7 +119,8 @@ fn missing(line: &str, sources: &str) -> Vec<String> {
         Some((variable, _)) => sources.contains(variable),
         None if word.starts_with("target/") => !word.ends_with("/larder") || PROGRAMS.contains(word),
         None if word.contains('/') => in_repository(word).exists(),
-        None => sources.contains(*word),
+        // A filter for a module ends with two colons.
+        None => sources.contains(word.trim_end_matches("::")),
     };
     let is_named = |word: &&str| !word.starts_with('-') && word.parse::<u32>().is_err();
     let words = line.split_whitespace().filter(|word| !matches!(*word, "cargo" | "python3"));

@@ -5,7 +5,7 @@ use std::fs;
 use support::cluster::Cluster;
 use support::writers::{PORTS, is_ready};
 
-/// `mixed_releases` in `cluster_e2e` has the whole upgrade, with clients that write.
+/// `mixed_releases` has the whole upgrade, with clients that write.
 #[test]
 #[ignore = "nightly"]
 fn the_level_rises_with_the_last_node_and_then_keeps_the_previous_release_out() {
